@@ -1,11 +1,16 @@
-//! How many connections the memory of this process is enough for: to refuse one is better than to be killed with all of them.
+//! How many connections the memory and the open files of this process are enough for: to refuse one is better than to be killed with all of
+//! them, or to have no file left for a promise or a probe.
 
 use std::path::Path;
+
+use rustix::process::{Resource, getrlimit};
 
 /// Of one connection, with the kernel's part for two sockets, bytes.
 const EACH: u64 = 16 << 10;
 /// For everything else in the process, bytes.
 const REST: u64 = 64 << 20;
+/// Open files for everything else in the process: API and peer port when they are full, sessions, logs.
+const OTHER_FILES: u64 = 2048;
 /// Limits of the control group that a container sees as its own: version 2, and 1.
 const LIMITS: [&str; 2] = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
 
@@ -13,7 +18,14 @@ const LIMITS: [&str; 2] = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/m
 #[must_use]
 pub fn connections_that_fit(most: usize) -> usize {
     let limit = LIMITS.iter().find_map(|path| std::fs::read_to_string(Path::new(path)).ok()?.trim().parse().ok());
+    let most = getrlimit(Resource::Nofile).current.map_or(most, |files| have_files(files, most));
     limit.map_or(most, |limit| fit(limit, most))
+}
+
+/// Each has a socket to its client, and one to its server.
+fn have_files(limit: u64, most: usize) -> usize {
+    let room = limit.saturating_sub(OTHER_FILES).max(limit / 2) / 2;
+    usize::try_from(room).unwrap_or(usize::MAX).min(most)
 }
 
 fn fit(limit: u64, most: usize) -> usize {
@@ -24,6 +36,13 @@ fn fit(limit: u64, most: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn clients_never_get_the_last_open_files() {
+        for (limit, connections) in [(524_288, 20_000), (20_000, 8_976), (4_096, 1_024), (1_024, 256)] {
+            assert_eq!(have_files(limit, 20_000), connections);
+        }
+    }
 
     #[test]
     fn a_small_container_takes_fewer_connections_and_a_tiny_one_still_some() {

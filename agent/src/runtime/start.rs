@@ -284,12 +284,16 @@ fn start_router(config: &Config, registry: &prometheus::Registry, traffic: &Hand
     allow_open_files();
     let _traffic = traffic.enter();
     let host = config.listen.host;
+    let max_connections = regent_router::connections_that_fit(CONNECTIONS_MAX);
+    if max_connections < CONNECTIONS_MAX {
+        tracing::info!(max_connections, "The router takes fewer clients than it could: memory or open files are limited");
+    }
     let options = RouterOptions {
         read_write: SocketAddr::new(host, config.listen.read_write),
         read_only: config.listen.read_only.map(|port| SocketAddr::new(host, port)),
         speaks: if config.engine == EngineKind::Postgres { Speaks::Client } else { Speaks::Server },
         hold: Duration::from_millis(config.router_hold_ms),
-        max_connections: regent_router::connections_that_fit(CONNECTIONS_MAX),
+        max_connections,
         max_held: HELD_MAX,
         tells_origins: config.tell_client_addresses,
     };
@@ -300,7 +304,7 @@ fn start_router(config: &Config, registry: &prometheus::Registry, traffic: &Hand
 fn allow_open_files() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!(%error, allowed = limit.current, "The router cannot have more open files: it takes half as many clients");
+        tracing::warn!(%error, allowed = limit.current, "The router cannot have more open files");
     }
 }
 
