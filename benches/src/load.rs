@@ -45,8 +45,8 @@ pub(crate) struct LoadOptions {
     /// What the clients do.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Work::Writes, Work::Reads, Work::Mixed])]
     work: Vec<Work>,
-    /// How many clients at once; the servers take 90.
-    #[arg(long, value_delimiter = ',', default_values_t = [1, 8, 64], value_parser = clap::value_parser!(u32).range(1..=90))]
+    /// How many clients at once.
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 8, 64], value_parser = clap::value_parser!(u32).range(1..=2000))]
     clients: Vec<u32>,
     /// Pairs of runs for each figure.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -77,6 +77,7 @@ enum Disks {
 /// Measures everything, prints it and writes the report. Whether all was measured.
 pub(crate) async fn run(options: &LoadOptions) -> Result<bool> {
     install_logging();
+    crate::sessions::allow_open_files()?;
     if options.disks == Disks::Memory {
         memory::enter()?;
     }
@@ -92,7 +93,8 @@ pub(crate) async fn run(options: &LoadOptions) -> Result<bool> {
 async fn measure(options: &LoadOptions, figures: &mut Figures) -> Result<()> {
     let tool = Tool::find(options.engine, options.rows)?;
     println!("{}: {}; {}", options.engine, tool.name(), options.length());
-    let stage = Stage::build(options.engine, &tool, options.disks == Disks::Memory).await?;
+    let clients = options.clients.iter().copied().max().unwrap_or_default();
+    let stage = Stage::build(options.engine, &tool, options.disks == Disks::Memory, clients).await?;
     let measured = Box::pin(play(options, figures, &stage, &tool)).await;
     if measured.is_err() {
         eprintln!("{}", stage.story());

@@ -6,6 +6,7 @@
 //!   another product (--peer) ── the same faults, the same writer ── what a figure is worth
 //!   idle cluster ── private memory, processor time of agent and supervisor
 //!   `regent-bench load` ── the engine's own benchmark, side by side with plain replication
+//!   `regent-bench sessions` ── memory of agents with many sessions, members and failovers
 //! ```
 
 mod figures;
@@ -14,6 +15,7 @@ mod footprint;
 mod load;
 mod peer;
 mod run;
+mod sessions;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -73,13 +75,16 @@ pub(crate) struct Options {
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
     Load(load::LoadOptions),
+    Sessions(sessions::SessionsOptions),
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let mut options = Options::parse();
-    if let Some(Command::Load(options)) = &options.command {
-        return ended(Box::pin(load::run(options)).await);
+    match &options.command {
+        Some(Command::Load(options)) => return ended(Box::pin(load::run(options)).await),
+        Some(Command::Sessions(options)) => return ended(Box::pin(sessions::run(options)).await.map(|()| true)),
+        None => {}
     }
     // An empty variable in a Makefile stands for no report.
     options.report = options.report.filter(|path| !path.as_os_str().is_empty());

@@ -21,15 +21,8 @@ const OPEN: Duration = Duration::from_secs(20);
 const VOLUME: u32 = 4096;
 
 /// Arguments of MySQL and MariaDB that both clusters share. PostgreSQL's have the same memory by the script.
-const SAME: [&str; 7] = [
-    "--innodb-",
-    "--performance-schema",
-    "--table-",
-    "--temptable-",
-    "--key-buffer-size",
-    "--max-connections",
-    "--skip-name-resolve",
-];
+const SAME: [&str; 6] =
+    ["--innodb-", "--performance-schema", "--table-", "--temptable-", "--key-buffer-size", "--skip-name-resolve"];
 
 /// Replication as the manual sets it up.
 pub(super) const PLAIN: &str = "plain";
@@ -79,16 +72,19 @@ fn size_of_server(cluster: &Cluster) -> Result<Vec<String>> {
 
 impl Stage {
     /// Starts three servers without agents, three with them, and HAProxy before the latter.
-    pub(super) async fn build(engine: EngineKind, tool: &Tool, in_memory: bool) -> Result<Self> {
+    pub(super) async fn build(engine: EngineKind, tool: &Tool, in_memory: bool, clients: u32) -> Result<Self> {
         println!("starts plain replication, a cluster and HAProxy; {} rows for {}", tool.rows(), tool.name());
         let volume = in_memory.then_some(VOLUME);
-        let mut builder = Cluster::builder(engine);
+        let places = crate::sessions::places(clients);
+        let mut builder = Cluster::builder(engine).server_setting("max_connections", places);
         for id in 1..=3 {
             builder = volume.into_iter().fold(builder, |builder, mib| builder.small_volume(MemberId(id), mib));
         }
         let cluster = builder.start().await.context("start the cluster")?;
         cluster.wait_healthy(HEALTHY).await?;
-        let setup = Setup { volume_mib: volume, arguments: size_of_server(&cluster)? };
+        let mut arguments = size_of_server(&cluster)?;
+        arguments.push(format!("--max-connections={places}"));
+        let setup = Setup { volume_mib: volume, arguments };
         let plain = Servers::prepare(engine, setup).await.context("start plain replication")?;
         let balancer = Balancer::start(&cluster)?;
         Ok(Self { engine, balancer, cluster, plain })

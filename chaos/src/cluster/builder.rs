@@ -12,7 +12,7 @@ use regent_core::{EngineKind, MemberId, Settings};
 
 use super::cleanup::Teardown;
 use super::keeper::{Keeper, Recipe};
-use super::layout::{Isolation, Layout, MEMBERS_MAX, Member, Ports};
+use super::layout::{Isolation, Layout, MEMBERS_APART_MAX, MEMBERS_MAX, Member, Ports};
 use super::scratch::{MARK, draw_mark};
 use super::slot::{Ledger, Slot, runtime_dir};
 use super::source::{Program, Source};
@@ -66,6 +66,7 @@ pub struct Builder {
     log: String,
     json_logs: bool,
     tags: BTreeMap<MemberId, Tags>,
+    server_settings: BTreeMap<String, String>,
     joining: bool,
     idle: bool,
     volumes: BTreeMap<MemberId, u32>,
@@ -120,6 +121,7 @@ impl Builder {
             log: "info".into(),
             json_logs: false,
             tags: BTreeMap::new(),
+            server_settings: BTreeMap::new(),
             joining: false,
             idle: false,
             volumes: BTreeMap::new(),
@@ -271,6 +273,13 @@ impl Builder {
         self
     }
 
+    /// A setting of all servers.
+    #[must_use]
+    pub fn server_setting(mut self, name: &str, value: impl std::fmt::Display) -> Self {
+        self.server_settings.insert(name.to_owned(), value.to_string());
+        self
+    }
+
     /// Starts all processes; does not wait until the cluster is healthy.
     ///
     /// # Errors
@@ -304,7 +313,7 @@ impl Builder {
         files::make_directories(&layout, &program, self.disks)?;
         let regent = files::copy_program(&layout, &regent)?;
         let application = files::write_secrets(&layout, self.other.as_ref().map(|(_, secrets)| &**secrets))?;
-        files::write_settings(&layout, &self.settings, &program, self.joining)?;
+        files::write_settings(&layout, &self.settings, &self.server_settings, &program, self.joining)?;
         make_certificates(&regent, &layout)?;
         if self.apart {
             files::give_to_agents(&layout, AGENT)?;
@@ -342,8 +351,9 @@ impl Builder {
 
     fn layout(&self, slot: &Slot) -> Result<Layout> {
         let count = self.databases + usize::from(self.witness);
-        if self.databases == 0 || count > MEMBERS_MAX {
-            bail!("a cluster has 1 to {MEMBERS_MAX} members, witness included");
+        let most = if self.isolation == Isolation::Namespaces { MEMBERS_APART_MAX } else { MEMBERS_MAX };
+        if self.databases == 0 || count > most {
+            bail!("a cluster has 1 to {MEMBERS_MAX} members, witness included; {MEMBERS_APART_MAX} in network namespaces");
         }
         let members = (0..count)
             .map(|index| {

@@ -1,5 +1,6 @@
 //! Files of a cluster: directories, secrets, settings files, logs.
 
+use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, chown};
@@ -86,10 +87,19 @@ pub(crate) fn give_to_agents(layout: &Layout, user: u32) -> Result<()> {
 }
 
 /// Writes every member's settings file. JSON is YAML, and quotes every path.
-pub(crate) fn write_settings(layout: &Layout, settings: &Settings, program: &Program, joining: bool) -> Result<()> {
+pub(crate) fn write_settings(
+    layout: &Layout,
+    settings: &Settings,
+    of_servers: &BTreeMap<String, String>,
+    program: &Program,
+    joining: bool,
+) -> Result<()> {
     let members: Vec<Value> = layout.members.iter().map(initial_member).collect();
     for (index, member) in layout.members.iter().enumerate() {
         let mut text = settings_of(layout, member, &members, settings, program)?;
+        if !member.witness && !of_servers.is_empty() {
+            text["database"]["server_settings"] = json!(of_servers);
+        }
         if joining {
             let first = layout.members.len().saturating_sub(1);
             text["join"] = layout.members.iter().map(Member::peer_address).collect();

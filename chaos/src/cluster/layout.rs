@@ -14,6 +14,8 @@ pub(crate) const PORTS_PER_SLOT: u16 = 60;
 const PORTS_PER_MEMBER: u16 = 10;
 /// Most members that a slot has ports for.
 pub(crate) const MEMBERS_MAX: usize = 6;
+/// Most members where each has an address of its own, and ports may repeat.
+pub(crate) const MEMBERS_APART_MAX: usize = 30;
 
 /// How the members are kept apart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -111,7 +113,7 @@ impl Ports {
     /// The ports of the member with this index (from 0) in a slot that begins at `first`.
     #[must_use]
     pub(crate) fn of(first: u16, index: u16) -> Self {
-        let from = first + index * PORTS_PER_MEMBER;
+        let from = first + index * PORTS_PER_MEMBER % PORTS_PER_SLOT;
         Self { peer: from + 1, api: from + 2, read_write: from + 3, read_only: from + 4, database: from + 5, admin: from + 6 }
     }
 }
