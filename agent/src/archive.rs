@@ -288,6 +288,7 @@ impl Archive {
             self.follow(&view).await;
             return Ok(());
         };
+        self.status.serves();
         let id = founding_id(&view.cluster_id, view.life);
         if self.serves.as_ref().is_none_or(|serves| serves.founding != id) {
             self.serves = Some(self.begin(&view.name, id, asked).await?);

@@ -71,7 +71,7 @@ pub(crate) struct Args {
     #[arg(long, hide = true, requires = "beside")]
     system_id: Option<String>,
     /// Only say what would be restored, and how long it takes.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["follow", "done", "undo", "forget"])]
     dry_run: bool,
     /// The cluster whose backups are taken, if it had another name.
     #[arg(long, value_name = "CLUSTER")]

@@ -50,6 +50,16 @@ impl World {
         let place = Place::open(&store, "shop", id);
         let founding = Founding { cluster: "shop".into(), id: id.into(), engine: EngineKind::Mariadb, at: self.made };
         place.found(&founding).await.expect("founded");
+        self.store_base(&place).await;
+    }
+
+    fn add_base(&self, id: &str) {
+        let store = StoreSettings { store: format!("file://{}", self.path("store").display()), ..StoreSettings::default() };
+        let place = Place::open(&Store::open(&store).expect("a store"), "shop", id);
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(self.store_base(&place));
+    }
+
+    async fn store_base(&self, place: &Place) {
         let manifest = Manifest {
             engine: EngineKind::Mariadb,
             server_version: "11.8.2-MariaDB".into(),
@@ -128,6 +138,9 @@ fn a_wish_is_answered_before_anything_is_touched() {
     world.refused(&["--latest", "--store", "s4://bucket"], &["s4", "file:///"]);
     world.refused(&["--latest", "--store", "file:///does/not/exist"], &["there is no directory /does/not/exist"]);
     world.refused(&["--done"], &["nothing is kept"]);
+    for wish in ["--done", "--undo", "--follow"] {
+        world.refused(&[wish, "--dry-run"], &["cannot be used with"]);
+    }
     let (good, said) = world.run("postgres", &["--latest"]);
     assert!(!good && said.contains("are of mariadb") && said.contains("engine: postgres"), "{said}");
     assert_eq!(names(&world.path("data")), [""; 0], "something was made in the data directory's place");
@@ -135,6 +148,28 @@ fn a_wish_is_answered_before_anything_is_touched() {
     fs::write(world.path("data/db/orders"), "somebody's data").expect("data");
     world.refused(&["--latest"], &["data/db is not empty", "--in-place"]);
     assert_eq!(names(&world.path("data/db")), ["orders"]);
+}
+
+#[test]
+fn a_backup_that_lacks_a_part_gives_way_to_an_older_one_and_is_named() {
+    let mut world = World::new();
+    world.made = "2026-11-22T10:00:00Z".parse().expect("an instant");
+    world.add_base("one");
+    let bases = world.path("store/shop/one/base");
+    let lose = |day: &str| {
+        let is_of_day = |name: &String| fs::read_to_string(bases.join(name).join("manifest.json")).expect("read").contains(day);
+        let name = names(&bases).into_iter().find(is_of_day).expect("a base");
+        fs::remove_file(bases.join(&name).join("part/00000000")).expect("a part");
+        name
+    };
+    let newer = lose("2026-11-22T");
+    let (good, said) = world.run("mariadb", &["--latest", "--dry-run"]);
+    assert!(
+        good && said.contains("of 2026-11-21T10:00:00Z") && said.contains(&format!("{newer} lacks 1 of its 1 parts")),
+        "{said}"
+    );
+    let older = lose("2026-11-21T");
+    world.refused(&["--latest", "--dry-run"], &[&newer, &older, "lacks 1 of"]);
 }
 
 #[test]

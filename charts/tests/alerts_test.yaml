@@ -675,6 +675,30 @@ tests:
         expr: 'ALERTS{alertname="RegentBackupOld", alertstate="firing"}'
         exp_samples:
           - { labels: 'ALERTS{alertname="RegentBackupOld", alertstate="firing", cluster="c", namespace="shop", severity="warning"}', value: 1 }
+  - name: RegentBackupGap, when log was lost
+    interval: 1m
+    input_series:
+      - { series: 'regent_backup_gaps{namespace="shop",cluster="c",member="c-0"}', values: '0x20 1x20' }
+    promql_expr_test:
+      - eval_time: 15m
+        expr: 'ALERTS{alertname="RegentBackupGap", alertstate="firing"}'
+        exp_samples: []
+      - eval_time: 35m
+        expr: 'ALERTS{alertname="RegentBackupGap", alertstate="firing"}'
+        exp_samples:
+          - { labels: 'ALERTS{alertname="RegentBackupGap", alertstate="firing", cluster="c", namespace="shop", severity="warning"}', value: 1 }
+  - name: RegentBackupsMissed, when one base of seven was not made
+    interval: 1m
+    input_series:
+      - { series: 'regent_backup_made_ratio{namespace="shop",cluster="c",member="c-0"}', values: '1x20 0.86x20' }
+    promql_expr_test:
+      - eval_time: 15m
+        expr: 'ALERTS{alertname="RegentBackupsMissed", alertstate="firing"}'
+        exp_samples: []
+      - eval_time: 35m
+        expr: 'ALERTS{alertname="RegentBackupsMissed", alertstate="firing"}'
+        exp_samples:
+          - { labels: 'ALERTS{alertname="RegentBackupsMissed", alertstate="firing", cluster="c", namespace="shop", severity="warning"}', value: 1 }
   - name: RegentBackupUntried, when the newest base was not tried out for two hours
     interval: 4m
     input_series:

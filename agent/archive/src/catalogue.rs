@@ -214,6 +214,18 @@ impl Catalogue {
         self.window().last().map(|span| span.to)
     }
 
+    /// What is stored of the log behind the newest instant that can be had: it follows a gap, and no base yet.
+    #[must_use]
+    pub fn out_of_reach(&self) -> Option<Span> {
+        let (from, to) = (self.newest()?, self.line.last()?.complete);
+        (from < to).then_some(Span { from, to })
+    }
+
+    /// Takes a base out that is damaged: wishes are answered without it.
+    pub fn leave_out(&mut self, base: &BaseId) {
+        self.bases.retain(|other| other.id != *base);
+    }
+
     /// When anything was stored here last, as far as is known.
     #[must_use]
     pub fn last_seen(&self) -> Option<Timestamp> {
@@ -237,7 +249,9 @@ impl Catalogue {
                 let (base, reach) = self.reaches_of_bases().max_by_key(|(_, reach)| reach.span.to).expect("there is a base");
                 Ok(self.plan(base, &reach, reach.end, wish))
             }
-            Wish::At(at) => self.at(*at, wish),
+            // A base's own instant needs no log.
+            Wish::At(at) if self.bases.iter().any(|base| base.manifest.at == *at) => self.at(*at, wish),
+            Wish::At(at) => self.see_one_meant(*at).and_then(|()| self.at(*at, wish)),
             Wish::Before(text) => self.before(text, wish),
         }
     }

@@ -289,6 +289,7 @@ mod tests {
             extents: vec![Extent { file: "000000020000000000000000".to_owned(), offset: 0, bytes: end }],
             reaches: at(2, end, vec![(1, Lsn(end - 1000))]),
             complete: Timestamp::UNIX_EPOCH,
+            behind_s: 0,
             after: None,
             ended: Vec::new(),
             last: None,

@@ -120,6 +120,9 @@ pub struct Piece {
     pub reaches: Position,
     /// Everything that was acknowledged before this instant is, too; by the primary's clock.
     pub complete: Timestamp,
+    /// So many seconds the primary's clock was behind [`Piece::complete`], which never goes back: it was set back, or is another one.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub behind_s: u32,
     /// Set where the log begins, or begins anew behind a gap: only who holds all of this can go on from here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<Position>,
@@ -132,6 +135,11 @@ pub struct Piece {
     /// Size in the store, bytes.
     #[serde(default)]
     pub stored: u64,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde gives a reference")]
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 /// Objects of one founding, by their names below it.

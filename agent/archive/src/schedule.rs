@@ -2,11 +2,14 @@
 
 use std::str::FromStr as _;
 
-use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
 
 /// Minutes between 0:00 and 5:00, in which clusters that were told nothing have their turn.
 const NIGHT: u32 = 300;
+
+/// A base that is not there so long after its time is missed.
+const MAKING: SignedDuration = SignedDuration::from_hours(6);
 
 /// A plan of times.
 #[derive(Clone, Debug)]
@@ -31,13 +34,11 @@ impl Schedule {
         };
         let wrong = |why: String| format!("'{text}': {why}: say, for example, \"02:30 Europe/Berlin\" or \"30 2 * * 1-5\"");
         let mut words: Vec<&str> = text.split_whitespace().collect();
-        let zone = match words
-            .last()
-            .filter(|word| word.contains('/') && !word.starts_with(['*', '0', '1', '2', '3', '4', '5']) || **word == "UTC")
-        {
-            Some(name) => TimeZone::get(name).map_err(|_| wrong(format!("there is no time zone {name} here")))?,
-            None => TimeZone::UTC,
-        };
+        let zone =
+            match words.last().filter(|word| word.contains('/') && word.starts_with(char::is_alphabetic) || **word == "UTC") {
+                Some(name) => TimeZone::get(name).map_err(|_| wrong(format!("there is no time zone {name} here")))?,
+                None => TimeZone::UTC,
+            };
         if zone != TimeZone::UTC || words.last() == Some(&"UTC") {
             words.pop();
         }
@@ -46,7 +47,10 @@ impl Schedule {
                 let (hour, minute) = time.split_once(':').ok_or_else(|| wrong("it is no time of the day".to_owned()))?;
                 format!("{minute} {hour} * * *")
             }
-            [_, _, _, _, _] => words.join(" "),
+            [minute, hour, day, month, weekday] => {
+                let weekday = weekdays(weekday).ok_or_else(|| wrong("days of the week are 0 to 7, Sunday both".to_owned()))?;
+                format!("{minute} {hour} {day} {month} {weekday}")
+            }
             _ => return Err(wrong("a line of cron has five fields".to_owned())),
         };
         let times = jiff_cron::Schedule::from_str(&format!("0 {line}")).map_err(|error| wrong(error.to_string()))?;
@@ -59,12 +63,35 @@ impl Schedule {
         self.times.after(last.to_zoned(self.zone.clone())).next().map(|next| next.timestamp())
     }
 
-    /// How many times there were from `from` up to `to`; 1000 at most.
+    /// How many times there were behind `from` up to `now` (1000 at most), and after how many of them one of `bases` was made before the
+    /// next one came. The last one does not count while its base may be in the making.
     #[must_use]
-    pub fn planned(&self, from: Timestamp, to: Timestamp) -> usize {
-        let times = self.times.after(from.to_zoned(self.zone.clone()));
-        times.take(1000).take_while(|time| time.timestamp() <= to).count()
+    pub fn kept(&self, from: Timestamp, now: Timestamp, bases: &[Timestamp]) -> (u64, u64) {
+        let times = || self.times.after(from.to_zoned(self.zone.clone())).map(|time| time.timestamp());
+        let turns = times().zip(times().skip(1)).take(1000).take_while(|(time, _)| *time <= now);
+        turns.fold((0, 0), |(planned, made), (time, next)| {
+            let is_made = bases.iter().any(|base| (time..next).contains(base));
+            let counts = is_made || next <= now || now.duration_since(time) > MAKING;
+            (planned + u64::from(counts), made + u64::from(is_made))
+        })
     }
+}
+
+/// Cron counts the days of the week from Sunday, 0 or 7; the library from Sunday, 1. Names mean the same to both.
+fn weekdays(field: &str) -> Option<String> {
+    let item = |item: &str| {
+        if !item.starts_with(|first: char| first.is_ascii_digit()) {
+            return Some(item.to_owned());
+        }
+        let (days, step) = item.split_once('/').map_or((item, None), |(days, step)| (days, Some(step)));
+        let open_end = if step.is_some() { "7" } else { days };
+        let (first, last) = days.split_once('-').unwrap_or((days, open_end));
+        let (first, last, step) =
+            (first.parse::<u8>().ok()?, last.parse::<u8>().ok()?, step.unwrap_or("1").parse::<usize>().ok()?);
+        (first <= last && last <= 7 && step > 0)
+            .then(|| (first..=last).step_by(step).map(|day| (day % 7 + 1).to_string()).collect::<Vec<_>>().join(","))
+    };
+    Some(field.split(',').map(item).collect::<Option<Vec<_>>>()?.join(","))
 }
 
 #[cfg(test)]
@@ -91,8 +118,26 @@ mod tests {
 
     #[test]
     fn nonsense_is_refused_with_an_example() {
-        for text in ["25:00", "2", "0 2 * *", "02:00 Europe/Atlantis", "x y z a b"] {
+        for text in ["25:00", "2", "0 2 * *", "02:00 Europe/Atlantis", "x y z a b", "0 2 * * 8"] {
             assert!(Schedule::read(Some(text), "shop").expect_err(text).contains("Europe/Berlin"), "{text}");
         }
+    }
+
+    #[test]
+    fn days_of_the_week_are_counted_as_cron_counts_them() {
+        // After Saturday, the 21st.
+        for (days, day) in [("1-5", 23), ("0", 22), ("7", 22), ("5-7", 22), ("2,4", 24), ("3-6/2", 25), ("FRI", 27), ("6", 28)] {
+            let next = next(Some(&format!("30 2 * * {days}")), "2026-11-21T10:00:00Z");
+            assert_eq!(next, format!("2026-11-{day}T02:30:00Z"), "{days}");
+        }
+    }
+
+    #[test]
+    fn a_base_counts_for_its_own_turn_and_makes_up_for_no_other() {
+        let schedule = Schedule::read(Some("02:00"), "shop").expect("a plan");
+        let at = |day: u8, hour: u8| format!("2026-11-{day:02}T{hour:02}:10:00Z").parse::<Timestamp>().expect("an instant");
+        let bases = [at(2, 2), at(2, 15), at(4, 2)];
+        assert_eq!(schedule.kept(at(1, 12), at(5, 3), &bases), (3, 2), "that of the 5th may be in the making");
+        assert_eq!(schedule.kept(at(1, 12), at(5, 12), &bases), (4, 2));
     }
 }

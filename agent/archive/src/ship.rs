@@ -67,6 +67,8 @@ pub struct Shipper {
     place: Place,
     data: PathBuf,
     run: Option<Run>,
+    /// The log has begun anew, and no round has said so yet: one that fails afterwards says nothing.
+    gap: bool,
 }
 
 /// An epoch that is being stored.
@@ -92,7 +94,7 @@ impl Shipper {
     /// For the server on `data`.
     #[must_use]
     pub fn new(place: Place, data: PathBuf) -> Self {
-        Self { place, data, run: None }
+        Self { place, data, run: None, gap: false }
     }
 
     /// Stores everything that is new. What was not done because of an error is done by the next round.
@@ -122,7 +124,7 @@ impl Shipper {
                 }
                 shipped.stored += object.len() as u64;
                 shipped.pieces += 1;
-                shipped.gap |= piece.after.is_some();
+                self.gap |= piece.after.is_some();
                 run.complete = piece.complete;
                 run.next = piece.number + 1;
                 run.loose.extend(run.waits.take().map(|(piece, _)| piece));
@@ -149,6 +151,7 @@ impl Shipper {
             let is_idle = fresh.bytes.is_empty() && run.after.is_none();
             if is_idle && (run.last.is_none() || since(run.complete, serving.asked) < IDLE) {
                 shipped.complete = serving.asked.max(run.complete);
+                shipped.gap = std::mem::take(&mut self.gap);
                 self.run = Some(run);
                 return Ok(shipped);
             }
@@ -161,6 +164,7 @@ impl Shipper {
                 reaches: fresh.reaches,
                 // Of a part of what is new, nothing more can be said than before.
                 complete: if fresh.more { run.complete } else { serving.asked.max(run.complete) },
+                behind_s: u32::try_from(since(serving.asked, run.complete).as_secs()).unwrap_or(u32::MAX),
                 after: run.after.take(),
                 ended: fresh.ended,
                 last: fresh.last,

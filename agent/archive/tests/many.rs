@@ -42,6 +42,7 @@ fn piece(number: u64) -> Piece {
         extents: vec![Extent { file: format!("binlog.{:06}", number / 1000), offset: number % 1000 * 50_000, bytes: 50_000 }],
         reaches: held(number * 100),
         complete: at(number),
+        behind_s: 0,
         after: (number == 1).then(|| held(0)),
         ended: Vec::new(),
         last: Some((format!("3e11fa47-71ca-11e1-9e33-c80aa9429563:{}", 1_000_000 + number * 100), at(number))),

@@ -141,6 +141,7 @@ impl World {
             extents: vec![Extent { file: "binlog.000001".to_owned(), offset: (number - 1) * 10, bytes: 10 }],
             reaches,
             complete: at(self.now),
+            behind_s: 0,
             after,
             ended: Vec::new(),
             last: None,

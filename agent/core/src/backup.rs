@@ -33,7 +33,9 @@ pub struct BackupStatus {
     pub stored_bytes: u64,
     /// What this member has asked of the store.
     pub requests: Requests,
-    /// Bases that were planned in the last 30 days, and how many of those there are.
+    /// Gaps in the log of the data that the cluster has, within `keep.days`. Between older bases there is none by intent.
+    pub gaps: u32,
+    /// Bases that were planned within those days, and how many of those there are.
     pub planned: u64,
     /// See [`BackupStatus::planned`].
     pub made: u64,

@@ -312,7 +312,7 @@ pub(crate) struct Restore {
     #[arg(long)]
     pub(crate) member: Option<String>,
     /// Only say what would be restored, and how long it takes.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["done", "undo"])]
     pub(crate) dry_run: bool,
     /// Do not ask.
     #[arg(long, short)]
@@ -406,4 +406,18 @@ fn duration(text: &str) -> Result<Duration, String> {
     let wrong = || format!("'{text}' is no positive time: write 500ms or 5s");
     let parsed: jiff::SignedDuration = text.parse().map_err(|_| wrong())?;
     Duration::try_from(parsed).ok().filter(|duration| !duration.is_zero()).ok_or_else(wrong)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_has_no_dry_run_is_not_done_in_its_place() {
+        let read = |wish: &str| Args::try_parse_from(["regentctl", "restore", wish, "--dry-run", "--yes"]).map(drop);
+        assert!(read("--latest").is_ok());
+        for wish in ["--done", "--undo"] {
+            assert_eq!(read(wish).map_err(|error| error.kind()), Err(clap::error::ErrorKind::ArgumentConflict), "{wish}");
+        }
+    }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hyper::Method;
-use jiff::{SignedDuration, Timestamp, Unit};
+use jiff::{SignedDuration, Timestamp};
 use regent_core::backup::{BackupStatus, maker};
 use regent_core::view::{ClusterView, MemberView};
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ pub(crate) async fn run(client: &Client, command: &BackupCommand, output: Output
             crate::print(
                 output,
                 &json!({ "bases": status.bases, "window": status.window, "restorable_ms": status.restorable_ms }),
-                || format!("{}{}\n", tables::bases(&status), window(&status)),
+                || format!("{}{}\n{}", tables::bases(&status), window(&status), headline(&status, Timestamp::now())),
             )
         }
         BackupCommand::Status => {
@@ -77,7 +77,7 @@ fn headline(status: &BackupStatus, now: Timestamp) -> String {
         .and_then(ago)
         .map_or_else(|| "nothing can be restored yet".to_owned(), |age| format!("restorable up to {age} ago"));
     let base = status.newest().and_then(|base| ago(base.at_ms)).map(|age| format!("newest base {age} ago"));
-    let gaps = status.window.len().saturating_sub(1);
+    let gaps = status.gaps;
     let gaps = (gaps > 0).then(|| format!("{gaps} {}", if gaps == 1 { "gap" } else { "gaps" }));
     let kept = status.kept.then(|| "what there was before the restore is kept until `regentctl restore --done`".to_owned());
     let doing = Some(status.doing.clone()).filter(|doing| !doing.is_empty());
@@ -99,16 +99,11 @@ fn trouble(status: &BackupStatus, now: Timestamp) -> Option<String> {
 }
 
 fn window(status: &BackupStatus) -> String {
-    let instant = |ms: u64| {
-        let at = Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(0)).unwrap_or(Timestamp::UNIX_EPOCH);
-        at.round(Unit::Second).unwrap_or(at).to_string()
-    };
-    let spans = status.window.iter().map(|(from, to)| {
-        if from == to {
-            format!("  {}", instant(*from))
-        } else {
-            format!("  {} to {}, to any second", instant(*from), instant(*to))
-        }
+    let instant = |second: u64| Timestamp::from_second(i64::try_from(second).unwrap_or(0)).unwrap_or(Timestamp::UNIX_EPOCH);
+    // Inwards: whatever is printed can be asked for. Of a base alone a refusal names the exact instant.
+    let spans = status.window.iter().map(|(from, to)| match (from / 1000 + 1, to / 1000) {
+        (from, to) if from < to => format!("  {} to {}, to any second", instant(from), instant(to)),
+        (_, at) => format!("  about {}", instant(at)),
     });
     let spans: Vec<String> = spans.collect();
     if spans.is_empty() { "Nothing can be restored yet.".to_owned() } else { format!("Can be restored:\n{}", spans.join("\n")) }
@@ -144,6 +139,7 @@ mod tests {
             ..BackupStatus::default()
         };
         assert_eq!(headline(&status, now), "backups: restorable up to 4 s ago, newest base 5 h ago, 3.0 GB");
+        assert!(window(&status).ends_with("1970-01-12T08:46:41Z to 1970-01-12T13:46:36Z, to any second"), "{}", window(&status));
         status.at_ms = 999_000_000;
         assert!(headline(&status, now).contains("SILENT for 16 min"));
         assert!(trouble(&BackupStatus { at_ms: 999_999_000, ..BackupStatus::default() }, now).is_some());

@@ -24,6 +24,9 @@ const LOOK: Duration = Duration::from_secs(30);
 /// How often everything is read again, and what is too old removed.
 const READ: Duration = Duration::from_secs(900);
 
+/// A clock may gain so much by honest corrections.
+const LEAP: Duration = Duration::from_secs(3600);
+
 /// Works while this member stores the log; ends with this.
 pub(super) struct Keeper {
     news: watch::Receiver<News>,
@@ -77,6 +80,11 @@ struct Found {
     trouble: String,
 }
 
+/// The time by which backups grow old: a clock that leaps ahead removes none.
+fn believed(now: Timestamp, begun: Timestamp, passed: Duration) -> Timestamp {
+    now.min(begun.checked_add(passed + LEAP).unwrap_or(now))
+}
+
 fn not_looked_after(error: &Error) -> String {
     format!("older backups are not looked after: {error}")
 }
@@ -116,9 +124,10 @@ impl Drop for Keeper {
 
 impl Kept {
     async fn look_after(self, tell: watch::Sender<News>, again: Rc<Notify>) {
-        let mut known = None;
+        let (mut known, begun) = (None, (Timestamp::now(), Instant::now()));
         loop {
-            let trouble = self.look(&mut known, &tell).await.unwrap_or_else(|error| error.to_string());
+            let now = believed(Timestamp::now(), begun.0, begun.1.elapsed());
+            let trouble = self.look(&mut known, &tell, now).await.unwrap_or_else(|error| error.to_string());
             let is_new = tell.send_if_modified(|news| std::mem::replace(&mut news.trouble, trouble.clone()) != trouble);
             if is_new && !trouble.is_empty() {
                 tracing::warn!("{trouble}");
@@ -131,7 +140,7 @@ impl Kept {
     }
 
     /// Reads the store when something is new there, or from time to time, and removes what is too old. Returns what a person should mend.
-    async fn look(&self, known: &mut Option<Known>, tell: &watch::Sender<News>) -> Result<String, Error> {
+    async fn look(&self, known: &mut Option<Known>, tell: &watch::Sender<News>, now: Timestamp) -> Result<String, Error> {
         let at = Instant::now();
         let place = Place::open(&self.store, &self.cluster, &self.founding);
         let names = place.base_names().await?;
@@ -141,7 +150,7 @@ impl Kept {
             return Ok(known.trouble.clone());
         }
         let present = Life::read(place, names).await?;
-        let Found { seen, expired, mut trouble } = self.read(&present).await?;
+        let Found { seen, expired, mut trouble } = self.read(&present, now).await?;
         // People need not wait until all is tidy.
         tell.send_modify(|news| news.seen = Some((at, Arc::new(seen))));
         for (place, expired) in &expired {
@@ -157,14 +166,13 @@ impl Kept {
     }
 
     /// Reads one life after the other: this runs beside a server, in little memory.
-    async fn read(&self, present: &Life) -> Result<Found, Error> {
+    async fn read(&self, present: &Life, now: Timestamp) -> Result<Found, Error> {
         let (ended, mut trouble) = match self.ended().await {
             Ok(ended) => (ended, String::new()),
             Err(error) if error.may_pass() => return Err(error),
             // What is damaged there must not hide the backups of the data that there are.
             Err(error) => (Vec::new(), not_looked_after(&error)),
         };
-        let now = Timestamp::now();
         let spans = self.keep.spans(ended.iter().map(|(_, life)| life).chain([present]).flat_map(|life| &life.bases), now);
         let (mut seen, mut expired) = (Seen::default(), Vec::new());
         for (founding, life) in ended {
@@ -191,5 +199,17 @@ impl Kept {
             }
         }
         Ok(ended)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_leaps_a_month_ahead_ages_backups_by_an_hour() {
+        let at = |second| Timestamp::from_second(second).expect("an instant");
+        let after_a_minute = |clock| believed(at(clock), at(0), Duration::from_secs(60));
+        assert_eq!([61, 30 * 86_400, -500].map(after_a_minute), [at(61), at(3660), at(-500)]);
     }
 }

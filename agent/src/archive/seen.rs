@@ -8,9 +8,6 @@ use regent_core::backup::BaseStatus;
 
 use super::keeper::Kept;
 
-/// Over this time the planned backups are counted.
-const COUNTED: SignedDuration = SignedDuration::from_hours(30 * 24);
-
 /// Of all lives of a cluster. Instants are ms since 1970.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Seen {
@@ -23,6 +20,7 @@ pub(super) struct Seen {
     pub(super) stored_bytes: u64,
     /// The log follows the newest base without a gap.
     pub(super) follows: bool,
+    pub(super) gaps: u32,
     pub(super) planned: u64,
     pub(super) made: u64,
     /// That the newest base was not tried out, or not yet; empty: it was.
@@ -50,12 +48,12 @@ impl Seen {
             (Some(_), None) => true,
             (None, _) => false,
         };
-        let begin = now.checked_sub(COUNTED).unwrap_or(Timestamp::MIN);
-        let counted = own.bases().iter().filter(|base| base.manifest.at >= begin).count();
-        // Nothing was planned before the first one.
-        let first = own.bases().first().map_or(now, |base| base.manifest.at).max(begin);
-        let planned = kept.schedule.as_ref().map_or(0, |schedule| schedule.planned(first, now));
-        (self.planned, self.made) = (planned as u64, counted.saturating_sub(1).min(planned) as u64);
+        // Of older days not all bases are kept, and nothing was planned before the first one.
+        let begin = now.checked_sub(SignedDuration::from_hours(24 * i64::from(kept.keep.days))).unwrap_or(Timestamp::MIN);
+        let bases: Vec<Timestamp> = own.bases().iter().map(|base| base.manifest.at).collect();
+        let first = bases.first().map_or(now, |first| begin.max(*first));
+        (self.planned, self.made) = kept.schedule.as_ref().map_or((0, 0), |schedule| schedule.kept(first, now, &bases));
+        self.gaps = gaps(&self.own, ms(begin));
         self.untried = own.bases().last().filter(|base| base.verified.is_none()).map(untried).unwrap_or_default();
     }
 
@@ -75,6 +73,11 @@ impl Seen {
         let log: u64 = catalogue.line().iter().map(|piece| piece.stored).sum();
         self.stored_bytes += log + catalogue.bases().iter().map(|base| base.manifest.stored).sum::<u64>();
     }
+}
+
+/// Those that end after `begin`.
+fn gaps(spans: &[(u64, u64)], begin: u64) -> u32 {
+    spans.iter().skip(1).filter(|(from, _)| *from > begin).count().try_into().unwrap_or(u32::MAX)
 }
 
 fn untried(base: &Base) -> String {
@@ -155,5 +158,10 @@ mod tests {
     #[test]
     fn spans_that_overlap_are_one() {
         assert_eq!(joined([(7, 8), (1, 3), (2, 5)].into_iter()), [(1, 5), (7, 8)]);
+    }
+
+    #[test]
+    fn between_the_bases_of_older_months_there_are_no_gaps() {
+        assert_eq!([0, 500].map(|begin| gaps(&[(100, 100), (200, 200), (400, 600), (700, 900)], begin)), [3, 1]);
     }
 }

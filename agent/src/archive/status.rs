@@ -32,6 +32,10 @@ pub(super) struct Status {
     others: Requests,
     store: InStore,
     archived: Option<Timestamp>,
+    /// When that was found, by this machine's clock as it is now.
+    archived_at: Option<Timestamp>,
+    /// Whether this member is primary, and ought to store the log.
+    serves: bool,
     /// Why the log is not stored, and why the last base was not made; empty: all is well.
     log_error: String,
     base: String,
@@ -94,6 +98,8 @@ impl Status {
             others: Requests::default(),
             store: InStore::default(),
             archived: None,
+            archived_at: None,
+            serves: false,
             log_error: String::new(),
             base: String::new(),
         }
@@ -103,7 +109,12 @@ impl Status {
     pub(super) fn rests(&mut self) {
         let BackupStatus { store, doing, stored, stored_ms, .. } = std::mem::take(&mut self.now);
         self.now = BackupStatus { store, doing, stored, stored_ms, ..BackupStatus::default() };
-        (self.store, self.archived) = (InStore::default(), None);
+        (self.store, self.archived, self.archived_at, self.serves) = (InStore::default(), None, None, false);
+    }
+
+    /// This member is primary.
+    pub(super) fn serves(&mut self) {
+        self.serves = true;
     }
 
     /// Nothing of these data is in the store yet.
@@ -122,7 +133,7 @@ impl Status {
     pub(super) fn shipped(&mut self, shipped: &Shipped) {
         (self.now.stored, self.now.stored_ms) = (Some(shipped.reaches.clone()), Some(ms(shipped.complete)));
         self.now.stored_bytes += shipped.stored;
-        self.archived = Some(shipped.complete);
+        (self.archived, self.archived_at) = (Some(shipped.complete), Some(Timestamp::now()));
         if shipped.gap {
             // Whatever base there is, the log does not follow it.
             (self.store.gap, self.store.follows) = (Some(Instant::now()), false);
@@ -149,7 +160,7 @@ impl Status {
         if let Some((begun, seen)) = seen.filter(|(begun, _)| self.store.read != Some(*begun)) {
             let now = &mut self.now;
             (now.bases, now.stored_bytes) = (seen.bases.clone(), seen.stored_bytes);
-            (now.planned, now.made) = (seen.planned, seen.made);
+            (now.planned, now.made, now.gaps) = (seen.planned, seen.made, seen.gaps);
             let store = &mut self.store;
             store.read = Some(begun);
             (store.own, store.older) = (seen.own.clone(), seen.older.clone());
@@ -166,12 +177,15 @@ impl Status {
     /// The log has grown since the store was read.
     fn extend(&mut self) {
         // What is not known yet is not told as if there were nothing. That it cannot be read at all must raise alerts.
-        self.now.archives = self.archived.is_some() && (self.store.read.is_some() || !self.store.trouble.is_empty());
+        let is_known = self.archived.is_some() && (self.store.read.is_some() || !self.store.trouble.is_empty());
+        self.now.archives = is_known || (self.serves && !self.log_error.is_empty());
         let archived = self.archived.filter(|_| self.store.follows).map(ms);
         if let (Some(archived), Some((_, last))) = (archived, self.store.own.last_mut()) {
             *last = archived.max(*last);
         }
-        self.now.restorable_ms = self.store.own.last().map(|(_, last)| *last);
+        // What a clock has said that was set back since would keep alerts quiet until then.
+        let latest = self.archived_at.map_or(u64::MAX, ms);
+        self.now.restorable_ms = self.store.own.last().map(|(_, last)| latest.min(*last));
         self.now.window = joined(self.store.older.iter().chain(&self.store.own).copied());
     }
 
@@ -182,6 +196,7 @@ impl Status {
             tracing::warn!("{log}");
         }
         self.log_error = log;
+        self.extend();
         self.say();
     }
 
@@ -205,5 +220,24 @@ impl Status {
         self.now.kept = restore::keeps(&self.data);
         self.now.log_room = reserve::free(&self.log).ok();
         write(&self.file, &self.now).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use regent_archive::StoreSettings;
+
+    use super::*;
+
+    #[test]
+    fn a_primary_whose_log_was_never_stored_says_so_to_alerts_and_a_replica_does_not() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let store = StoreSettings { store: format!("file://{}", dir.path().display()), ..StoreSettings::default() };
+        let mut status = Status::new(dir.path(), (dir.path(), dir.path().to_owned()), &Store::open(&store).expect("a store"));
+        status.trouble(Some("the agent does not answer".to_owned()));
+        assert!(!status.now.archives);
+        status.serves();
+        status.trouble(Some("there is no such bucket".to_owned()));
+        assert!(status.now.archives && status.now.restorable_ms.is_none() && status.now.trouble.contains("bucket"));
     }
 }

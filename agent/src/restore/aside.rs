@@ -152,6 +152,7 @@ impl Aside {
         let (kept, gone) = (self.kept(), self.gone());
         ensure!(kept.iter().chain(&gone).any(|path| path.exists()), "nothing is kept of the time before a restore");
         ensure!(self.data.exists(), "{} is missing: take it back by --undo", self.data.display());
+        ensure!(!self.unfinished().exists(), "the restore was interrupted: repeat it, or take it back by --undo");
         // At once: half a database is nothing to go back to.
         for (kept, gone) in kept.iter().zip(&gone).filter(|(kept, _)| kept.exists()) {
             remove(gone)?;
@@ -204,6 +205,9 @@ mod tests {
         assert_eq!(holds(), [Some("old".to_owned()), Some("old".to_owned())]);
         aside.set().expect("set aside again");
         make("restored");
+        fs::write(aside.unfinished(), "").expect("a mark");
+        assert!(aside.remove().is_err(), "half a restore is no reason to let the whole data go");
+        fs::remove_file(aside.unfinished()).expect("finished");
         aside.remove().expect("let go");
         assert_eq!(holds(), [Some("restored".to_owned()), Some("restored".to_owned())]);
         assert!(aside.kept().iter().all(|kept| !kept.exists()));

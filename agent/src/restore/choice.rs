@@ -3,7 +3,7 @@
 use std::fmt;
 
 use anyhow::{anyhow, bail};
-use regent_archive::catalogue::{Base, Twice};
+use regent_archive::catalogue::{Base, Span, Twice};
 use regent_archive::restore::estimate;
 use regent_archive::{Answer, Founding, Place, Plan, Store, Whose, Wish, lives};
 
@@ -19,6 +19,8 @@ pub(super) struct Choice {
     pub(super) above: u32,
     founding: Founding,
     twice: Option<Twice>,
+    /// What people must know of it besides: bases that are damaged, log that is out of reach.
+    warnings: Vec<String>,
 }
 
 // === impl Choice ===
@@ -37,27 +39,57 @@ impl Choice {
         }
         // Mostly the cluster's own data of now answer, and nothing else is read.
         meant.sort_by_key(|founding| !whose.is_first(&founding.id));
-        let mut answers = Vec::new();
+        let (mut answers, mut warnings) = (Vec::new(), Vec::new());
         for founding in meant {
-            let catalogue = Place::open(store, cluster, &founding.id).catalogue().await?;
-            let answer = Answer::of(founding, &catalogue, wish);
+            let (answer, said) = ask(&Place::open(store, cluster, &founding.id), founding, wish).await?;
+            warnings.extend(said.into_iter().map(|words| (answer.founding.id.clone(), words)));
             let is_enough = whose.is_first(&answer.founding.id) && answer.found.is_ok();
             answers.push(answer);
             if is_enough {
                 break;
             }
         }
-        let chosen = lives::choose(answers, whose, wish).map_err(|refusal| anyhow!("{refusal}{}", named(&others)))?;
+        let besides = warnings.iter().fold(named(&others), |all, (_, words)| format!("{all}; {words}"));
+        // It would have answered, but for damage: another history is not taken in its place.
+        if let Some(Err(refusal)) = answers
+            .iter()
+            .filter(|answer| warnings.iter().any(|(id, _)| *id == answer.founding.id))
+            .map(|answer| &answer.found)
+            .find(|found| found.is_err())
+        {
+            bail!("{refusal}{besides}");
+        }
+        let chosen = lives::choose(answers, whose, wish).map_err(|refusal| anyhow!("{refusal}{besides}"))?;
         let Answer { founding, found, twice, .. } = chosen;
-        let (plan, base) = found?;
+        let (plan, base) = found.map_err(|refusal| anyhow!("{refusal}{besides}"))?;
+        let warnings = warnings.into_iter().filter(|(id, _)| *id == founding.id).map(|(_, words)| words).collect();
         let place = Place::open(store, cluster, &founding.id);
         place.see_key(&plan).await?;
-        Ok(Self { place, plan, base, above: 0, founding, twice })
+        Ok(Self { place, plan, base, above: 0, founding, twice, warnings })
     }
 
     /// Bytes of the log that is applied.
     pub(super) fn log(&self) -> u64 {
         self.plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum()
+    }
+}
+
+/// What one history has for a wish, with a base that has all its parts; and warnings.
+async fn ask(place: &Place, founding: Founding, wish: &Wish) -> anyhow::Result<(Answer, Vec<String>)> {
+    let (mut catalogue, mut warnings) = (place.catalogue().await?, Vec::new());
+    loop {
+        let answer = Answer::of(founding.clone(), &catalogue, wish);
+        let Ok((_, base)) = &answer.found else { return Ok((answer, warnings)) };
+        let missing = place.missing_parts(base).await?;
+        if missing == 0 {
+            let lost = catalogue.out_of_reach().filter(|_| *wish == Wish::Latest);
+            warnings.extend(lost.map(|Span { from, to }| {
+                format!("it ends at {from}: the log from then to {to} lies behind a gap, and no backup was made after that")
+            }));
+            return Ok((answer, warnings));
+        }
+        warnings.push(format!("the backup {} lacks {missing} of its {} parts, and is left out", base.id, base.manifest.parts));
+        catalogue.leave_out(&base.id);
     }
 }
 
@@ -74,7 +106,10 @@ impl fmt::Display for Choice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (manifest, founding, log) = (&self.base.manifest, &self.founding, self.log());
         let wish = match &self.plan.wish {
-            Wish::Latest => "everything that was archived".to_owned(),
+            Wish::Latest => {
+                let until = self.plan.pieces.last().map_or(manifest.at, |piece| piece.complete.max(manifest.at));
+                format!("everything that was archived, up to {until}")
+            }
             Wish::At(at) => format!("what was committed up to {at}"),
             Wish::Before(transaction) => format!("everything before {transaction}"),
         };
@@ -86,6 +121,9 @@ impl fmt::Display for Choice {
         writeln!(f, "  log      {} MiB", log.div_ceil(1 << 20))?;
         if let Some(twice) = &self.twice {
             writeln!(f, "  CLOCKS   {twice}")?;
+        }
+        for words in &self.warnings {
+            writeln!(f, "  WARNING  {words}")?;
         }
         write!(f, "  takes    about {} s", estimate(manifest.bytes, log).as_secs())
     }

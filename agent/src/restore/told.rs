@@ -35,7 +35,10 @@ impl Teller {
     pub(crate) fn tell_amount(&self, progress: Progress, like: &Position) {
         match like {
             Position::Postgres(_) => self.tell(progress),
-            _ => self.now_and_then(|_| format!("{}: {} of {} transactions", self.what, progress.done, progress.total)),
+            _ => self.now_and_then(|spent| {
+                let (rate, left) = pace(progress, spent);
+                format!("{}: {} of {} transactions, {rate:.0}/s{left}", self.what, progress.done, progress.total)
+            }),
         }
     }
 
@@ -60,10 +63,16 @@ impl Teller {
     }
 }
 
-fn line(what: &str, Progress { done, total }: Progress, spent: Duration) -> String {
+/// How much a second, and the time that is left, in words.
+fn pace(Progress { done, total }: Progress, spent: Duration) -> (f64, String) {
     let rate = done as f64 / spent.as_secs_f64().max(0.001);
     let left = if done == 0 { String::new() } else { format!(", about {:.0} s left", total.saturating_sub(done) as f64 / rate) };
-    format!("{what}: {} of {} MiB, {:.0} MiB/s{left}", done >> 20, total >> 20, rate / f64::from(1 << 20))
+    (rate, left)
+}
+
+fn line(what: &str, progress: Progress, spent: Duration) -> String {
+    let (rate, left) = pace(progress, spent);
+    format!("{what}: {} of {} MiB, {:.0} MiB/s{left}", progress.done >> 20, progress.total >> 20, rate / f64::from(1 << 20))
 }
 
 #[cfg(test)]

@@ -7,10 +7,11 @@
 
 use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 use regent_core::EngineKind;
+use regent_core::backup::BackupStatus;
 use tokio::time::sleep;
 
 use super::archives::{Archives, Place};
@@ -67,22 +68,31 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
     }
     println!("{:.0} s until {} MiB were backed up and tried out", began.elapsed().as_secs_f64(), options.mib);
 
+    let began = Instant::now();
+    regent(cluster, &settings, &["restore", "--dry-run", "--latest"]).await?;
+    println!("{:.2} s for the answer to a wish", began.elapsed().as_secs_f64());
+
     let record = Arc::new(Record::create(cluster.base().join("acknowledgements"))?);
     let writers = Workload::start(&targets, &record, Load::saturated())?;
-    let (used, began) = (archives.processor_time()?, Instant::now());
+    let (used, stored, began) = (archives.processor_time()?, stored_bytes(cluster).await?, Instant::now());
     sleep(Duration::from_secs(options.seconds)).await;
     let share = (archives.processor_time()? - used).as_secs_f64() / began.elapsed().as_secs_f64();
     println!("{:.2} % of one processor for the archive, at {:.0} writes/s", share * 100.0, {
         record.totals().acked as f64 / began.elapsed().as_secs_f64()
     });
+    let sent = stored_bytes(cluster).await?.saturating_sub(stored) as f64 / began.elapsed().as_secs_f64();
+    println!("{:.0} KiB/s to the store: {:.3} % of a line of 1 Gbit/s", sent / 1024.0, sent * 8.0 / 1e7);
 
+    just_before_the_next_round(cluster).await?;
     cluster.power_cycle_all(GONE)?;
     drop(archives);
     writers.stop().await?;
     let scratch = Scratch::new(cluster, &targets)?;
     let args = place.args();
     let args: Vec<&str> = args.iter().map(String::as_str).chain(["--latest"]).collect();
+    let began = Instant::now();
     let said = scratch.restore(&args).await?;
+    println!("{:.1} s for the whole restore", began.elapsed().as_secs_f64());
     let took = seconds_of(&said, "bringing the backup back").context(said)?;
     let speed = copy(&scratch.data())? / took;
     println!("{took:.1} s to bring the backup back: {speed:.2} of the speed of `cp`");
@@ -96,6 +106,28 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
         }
     }
     println!("{:.1} s of writes lost with all members at once", Duration::from_nanos(last - newest).as_secs_f64());
+    Ok(())
+}
+
+async fn told(cluster: &Cluster) -> Result<BackupStatus> {
+    let (_, body) = cluster.get(cluster.primary().await?, "/backups").await?;
+    serde_json::from_slice(&body).context("read how the backups are")
+}
+
+async fn stored_bytes(cluster: &Cluster) -> Result<u64> {
+    Ok(told(cluster).await?.stored_bytes)
+}
+
+/// The worst instant for everything to be lost.
+async fn just_before_the_next_round(cluster: &Cluster) -> Result<()> {
+    let (before, until) = (told(cluster).await?.stored_ms, Instant::now() + STORED);
+    while told(cluster).await?.stored_ms == before {
+        ensure!(Instant::now() < until, "no log is stored for {STORED:?}");
+        sleep(Duration::from_millis(20)).await;
+    }
+    let stored = Duration::from_millis(told(cluster).await?.stored_ms.context("an instant")?);
+    let age = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH + stored).unwrap_or_default();
+    sleep(Duration::from_secs(INTERVAL).saturating_sub(age)).await;
     Ok(())
 }
 

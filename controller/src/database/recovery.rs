@@ -175,7 +175,9 @@ pub(super) fn recoverable(database: &Database, seen: &Seen, now: Timestamp) -> F
 /// The span of instants that can be had. Only what is news is told.
 pub(super) fn span(database: &Database, seen: &Seen) -> Option<Recovery> {
     let known = database.status.as_ref().and_then(|status| status.recovery.clone());
-    let Some(told) = seen.backups.as_ref().filter(|told| told.archives) else {
+    let Some(told) =
+        seen.backups.as_ref().filter(|told| told.archives && (told.restorable_ms.is_some() || told.trouble.is_empty()))
+    else {
         return known.filter(|_| database.saves().is_some());
     };
     let (newest, earliest) = (told.restorable_ms?, written(told.window.first()?.0.div_ceil(1000) * 1000));
@@ -190,7 +192,7 @@ pub(super) fn span(database: &Database, seen: &Seen) -> Option<Recovery> {
 }
 
 fn gaps(told: &BackupStatus) -> i32 {
-    i32::try_from(told.window.len().saturating_sub(1)).unwrap_or(i32::MAX)
+    i32::try_from(told.gaps).unwrap_or(i32::MAX)
 }
 
 fn instant(ms: u64) -> Timestamp {

@@ -38,9 +38,9 @@ impl BackupMetrics {
                 "regent_backup_verified_timestamp_seconds",
                 "When the newest base was made that was started and written to after it had been stored; 0: never.",
             )?,
-            gaps: optional("regent_backup_gaps", "Gaps between the instants that can be had.")?,
+            gaps: optional("regent_backup_gaps", "Gaps between the instants that can be had, within keep.days.")?,
             bytes: optional("regent_backup_stored_bytes", "What all backups take in the store.")?,
-            made: optional("regent_backup_made_ratio", "Share of the bases planned in the last 30 days that were made.")?,
+            made: optional("regent_backup_made_ratio", "Share of the bases planned within keep.days that were made.")?,
             requests: counters(registry, "regent_backup_requests_total", "What was asked of the store.", &["kind"])?,
         })
     }
@@ -67,7 +67,7 @@ impl BackupMetrics {
         set(&self.restorable, status.map(|status| seconds(status.restorable_ms.unwrap_or(0))));
         set(&self.base, status.map(|status| newest(status, false)));
         set(&self.verified, status.map(|status| newest(status, true)));
-        set(&self.gaps, status.map(|status| status.window.len().saturating_sub(1) as f64));
+        set(&self.gaps, status.map(|status| f64::from(status.gaps)));
         set(&self.bytes, status.map(|status| status.stored_bytes as f64));
         let made = |status: &BackupStatus| if status.planned == 0 { 1.0 } else { status.made as f64 / status.planned as f64 };
         set(&self.made, status.map(made));

@@ -1,5 +1,6 @@
 //! The data directory of a stopped server in the store, in parts: there and back.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,8 +10,10 @@ use jiff::Timestamp;
 
 use super::writers::Writers;
 use super::{DOWN, MANY, Place, Progress, Told, blocking, prepare};
+use crate::catalogue::Base;
 use crate::error::Error;
 use crate::layout::{BaseId, Manifest, Verified, name};
+use crate::store::Store;
 use crate::{parts, seal};
 
 /// Parts that go up at once. Each takes up to 32 MiB of memory.
@@ -73,11 +76,15 @@ impl Place {
         let uploads = stream::iter(parts.into_iter().enumerate()).map(upload).buffer_unordered(UP);
         let uploaded = uploads.try_collect::<Vec<()>>().await;
         manifest.stored = stored.load(Ordering::Relaxed);
-        let written = match uploaded {
-            Ok(_) => self.store.patient().put_json(&name::manifest(id), &manifest).await,
-            Err(error) => Err(error),
+        let written = async {
+            uploaded?;
+            // An upload that takes days looks like one that has died.
+            if lacks(&self.store.patient(), id, manifest.parts).await? > 0 {
+                return Err(Error::damaged(&id.to_string(), "parts of it were removed while it was stored"));
+            }
+            self.store.patient().put_json(&name::manifest(id), &manifest).await
         };
-        if let Err(error) = written {
+        if let Err(error) = written.await {
             // What stays all the same is found by its age.
             let _left = self.delete_base(id).await;
             return Err(error);
@@ -122,6 +129,15 @@ impl Place {
         Ok(manifest)
     }
 
+    /// How many parts of a base are not in the store.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read.
+    pub async fn missing_parts(&self, base: &Base) -> Result<u64, Error> {
+        lacks(&self.store, &base.id, base.manifest.parts).await
+    }
+
     /// The names of all bases, and of those that were never finished.
     ///
     /// # Errors
@@ -164,6 +180,13 @@ impl Place {
         };
         stream::iter(names).map(delete).buffer_unordered(MANY).try_collect::<Vec<()>>().await.map(|_| ())
     }
+}
+
+async fn lacks(store: &Store, base: &BaseId, parts: u64) -> Result<u64, Error> {
+    let folder = format!("{}/{base}", name::BASES);
+    let there: BTreeSet<String> =
+        store.list(&folder, None).await?.into_iter().map(|(name, _)| format!("{folder}/{name}")).collect();
+    Ok((0..parts).filter(|number| !there.contains(&name::part(base, *number))).count() as u64)
 }
 
 fn random() -> u32 {
