@@ -40,7 +40,7 @@ use program::Gets;
 use report::Report;
 
 /// What `regent adopt` is told.
-#[derive(clap::Args)]
+#[derive(Clone, clap::Args)]
 pub(crate) struct AdoptArgs {
     #[command(flatten)]
     source: Source,
@@ -101,13 +101,21 @@ pub(crate) fn run(args: &AdoptArgs) -> anyhow::Result<()> {
                 journal.step
             )
         }
-        Some(journal) => journal,
-        None => match examine(args, &config, &database)? {
-            Some(journal) => journal,
-            None => return Ok(()),
-        },
+        Some(journal) if journal.runs_again() && journal.step > Step::Begun => {
+            bail!(
+                "the old server was started again on {}: take this adoption back by --undo, and adopt anew",
+                journal.from.display()
+            )
+        }
+        // Whatever has come into the data since would be taken unseen.
+        Some(journal) if journal.runs_again() && Journal::is_stale(&config.directory) => {
+            let Journal { from, unit, .. } = journal;
+            examine(&AdoptArgs { from: Some(from), stop: unit.is_none(), stop_unit: unit, ..args.clone() }, &config, &database)?
+        }
+        Some(journal) => Some(journal),
+        None => examine(args, &config, &database)?,
     };
-    in_runtime(go_on(args, config, me, journal))
+    journal.map_or(Ok(()), |journal| in_runtime(go_on(args, config, me, journal)))
 }
 
 /// Settings that people had and that are Regent's own since the adoption.
@@ -200,6 +208,10 @@ async fn go_on(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal: 
     }
     if journal.step == Step::Begun {
         stop_old(&journal, config.engine).with_context(|| again.clone())?;
+        if config.engine == EngineKind::Mariadb {
+            // People have written since it was asked.
+            journal.old.gtid_state = place::last_gtids(&journal.from, &journal.old.log_index).unwrap_or(journal.old.gtid_state);
+        }
         journal.keep_files(config.engine)?;
         journal.reach(Step::Stopped, &directory)?;
     }

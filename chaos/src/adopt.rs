@@ -50,6 +50,9 @@ pub struct Options {
     /// Also kills the adoption at each of its steps, and repeats it or takes it back.
     #[arg(long)]
     pub interrupt: bool,
+    /// Ends by the way back, after the cluster has served, and not by the loss of the primary, which closes it.
+    #[arg(long)]
+    pub way_back: bool,
 }
 
 /// Runs it; returns the exit status.
@@ -119,6 +122,11 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
     before.compare(&after, false).context("after the adoption")?;
     say(&format!("{} members have the data; settings that differ are Regent's own:", view.members.len()));
     println!("         {}", before.changed_settings(&after).join(", "));
+    if options.way_back {
+        let rows = way_back(cluster, &mut old, &before, writers).await.context("the way back after the cluster has served")?;
+        say(&format!("back to the old server, with all that was written meanwhile: {rows}"));
+        return Ok(());
+    }
 
     cluster.stop_member(FIRST)?;
     let view = cluster.wait_served_after(view.epoch, FAILOVER).await?;
@@ -142,6 +150,20 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
     cluster.wait_until("all members again", WHOLE, whole).await?;
     say("the old primary follows");
     Ok(())
+}
+
+/// Clients go on trying, and find the old server at its address again.
+async fn way_back(cluster: &Cluster, old: &mut OldServer<'_>, before: &Snapshot, writers: Writers) -> Result<String> {
+    for member in cluster.members().iter().rev() {
+        cluster.terminate_member(member.id, AWAY).await?;
+    }
+    let unsure = String::from_utf8_lossy(&regent(cluster, &["--undo"])?.stderr).into_owned();
+    ensure!(unsure.contains("--only-primary"), "nobody has asked who was primary: {unsure}");
+    adopt(cluster, &["--undo", "--only-primary"])?;
+    old.start().await.context("start the old server")?;
+    before.compare(&old.snapshot().await?, true)?;
+    writers.go_on().await?;
+    every_row(&Way::application(cluster, old.port()?), &writers.stop().await?).await
 }
 
 /// Runs `regent adopt`, which must succeed; returns what it printed.

@@ -90,6 +90,18 @@ impl Journal {
         replace(&path, &serde_json::to_vec_pretty(self)?).with_context(|| format!("cannot write {}", path.display()))
     }
 
+    /// Whether it was written so long ago that what it says of a server that runs may not hold any more.
+    pub(super) fn is_stale(directory: &Path) -> bool {
+        let written = fs::metadata(directory.join(FILE)).and_then(|file| file.modified());
+        written.ok().and_then(|written| written.elapsed().ok()).is_none_or(|age| age.as_secs() > 60)
+    }
+
+    /// Whether the old server runs on data that Regent has not touched yet.
+    pub(super) fn runs_again(&self) -> bool {
+        let is_unmoved = self.from == self.to || fs::read_dir(&self.to).map_or(true, |mut entries| entries.next().is_none());
+        self.step < Step::Claiming && is_unmoved && super::old_server::find(&self.from).is_some()
+    }
+
     /// Notes a step; durable when this returns.
     pub(super) fn reach(&mut self, step: Step, directory: &Path) -> anyhow::Result<()> {
         self.step = step;

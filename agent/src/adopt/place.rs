@@ -226,11 +226,22 @@ pub(super) fn not_clean(dir: &Path, engine: EngineKind, log_index: &str) -> Opti
             (state_of(&control)? != SHUT_DOWN).then(|| "its control file does not say that it was shut down".to_owned())
         }
         EngineKind::Mysql | EngineKind::Mariadb => {
-            let index = fs::read_to_string(dir.join(log_index)).ok().filter(|_| !log_index.is_empty())?;
-            let newest = dir.join(index.lines().rfind(|line| !line.trim().is_empty())?);
-            in_use(&fs::read(newest).ok()?).then(|| "its binary log was not closed".to_owned())
+            let mut start = [0; 32];
+            std::io::Read::read_exact(&mut fs::File::open(newest_log(dir, log_index)?).ok()?, &mut start).ok()?;
+            in_use(&start).then(|| "its binary log was not closed".to_owned())
         }
     }
+}
+
+/// How far the history of a MariaDB server went that was stopped in order, as `gtid_binlog_state` says it.
+pub(super) fn last_gtids(dir: &Path, log_index: &str) -> Option<String> {
+    let state = fs::read_to_string(newest_log(dir, log_index)?.with_extension("state")).ok()?;
+    Some(state.split_whitespace().collect::<Vec<_>>().join(",")).filter(|state| !state.is_empty())
+}
+
+fn newest_log(dir: &Path, log_index: &str) -> Option<PathBuf> {
+    let index = fs::read_to_string(dir.join(log_index)).ok().filter(|_| !log_index.is_empty())?;
+    Some(dir.join(index.lines().rfind(|line| !line.trim().is_empty())?))
 }
 
 /// `DB_SHUTDOWNED`.
@@ -390,5 +401,14 @@ mod tests {
         assert_eq!(settings_file(&database, &old), None);
         fs::write(dir.path().join("s.yaml"), "{}").unwrap();
         assert!(settings_file(&database, &old).unwrap().what.contains("overwritten"));
+    }
+
+    #[test]
+    fn what_mariadb_wrote_until_it_stopped_is_read_beside_its_log() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("old-bin.index"), "./old-bin.000001\n./old-bin.000002\n").unwrap();
+        assert_eq!(last_gtids(dir.path(), "old-bin.index"), None);
+        fs::write(dir.path().join("old-bin.state"), "0-7-12\n0-42-977\n").unwrap();
+        assert_eq!(last_gtids(dir.path(), "old-bin.index").as_deref(), Some("0-7-12,0-42-977"));
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn set_aside(args: &AdoptArgs, config: &Config, database: &Database) 
     move_aside(&from, &aside)?;
     println!("Its data are in {}, as it left them; remove them once the cluster is whole.", aside.display());
     println!("Adopt {} on its own machine, then start this member: it copies.", old.upstream);
-    println!("The way back: move them to {} again, and start the old server.", from.display());
+    println!("The way back, until the cluster has served: move them to {} again, and start the old server.", from.display());
     Ok(())
 }
 

@@ -43,18 +43,21 @@ pub(super) async fn run(args: &AdoptArgs, mut config: Config, me: MemberId, mut 
     if let Some(why) = too_late(&record, args.only_primary) {
         bail!("{why}");
     }
+    let has_served = record.appointed.is_some();
     if journal.step >= Step::Claiming {
         // Undone again from here, should this be interrupted.
         journal.reach(Step::Claiming, &config.directory)?;
         config.take_server_settings().map_err(|message| anyhow!(message))?;
         println!("taking Regent's accounts out of the data …");
         if let Err(error) = give_back(&config, me, &journal).await {
+            // The old server would recover by its own old log, which lacks what clients were told since.
+            ensure!(!has_served, "the data stay where they are, in {}: {error:#}", journal.to.display());
             println!("Regent's accounts stay in the data ({error:#}): drop whatever is called regent, once the old server runs");
         }
         restore_files(&journal)?;
         journal.reach(Step::Moved, &config.directory)?;
     }
-    if journal.step >= Step::Stopped {
+    if journal.step >= Step::Stopped && !journal.runs_again() {
         super::move_data(&journal.to, &journal.from)?;
         remove_beside(&journal.to)?;
     }
@@ -70,6 +73,9 @@ pub(super) async fn run(args: &AdoptArgs, mut config: Config, me: MemberId, mut 
     match &journal.unit {
         Some(unit) => println!("Start it: systemctl enable --now {unit}"),
         None => println!("Start the old server as ever."),
+    }
+    if has_served {
+        println!("Its old replicas must be copied anew: its own log lacks what was written in the cluster.");
     }
     if let Some(aside) = aside {
         println!(

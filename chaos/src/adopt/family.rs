@@ -37,6 +37,20 @@ pub(super) const HOLDS: &[(&str, &str)] = &[
         "events",
         "SELECT EVENT_NAME, SHA2(EVENT_DEFINITION, 256), INTERVAL_VALUE, DEFINER FROM information_schema.EVENTS WHERE EVENT_SCHEMA = 'shop'",
     ),
+    (
+        "rights on tables",
+        "SELECT GRANTEE, TABLE_NAME, PRIVILEGE_TYPE FROM information_schema.TABLE_PRIVILEGES WHERE TABLE_SCHEMA = 'shop' ORDER BY 1, 2, 3",
+    ),
+    (
+        "columns",
+        "SELECT TABLE_NAME, COLUMN_NAME, COLUMN_TYPE, IS_NULLABLE, COLLATION_NAME, EXTRA FROM information_schema.COLUMNS \
+         WHERE TABLE_SCHEMA = 'shop' AND TABLE_NAME IN ('orders', 'customers', 'prices') ORDER BY 1, ORDINAL_POSITION",
+    ),
+    (
+        "indexes",
+        "SELECT TABLE_NAME, INDEX_NAME, COLUMN_NAME FROM information_schema.STATISTICS \
+         WHERE TABLE_SCHEMA = 'shop' AND TABLE_NAME IN ('orders', 'customers', 'prices') ORDER BY 1, 2, SEQ_IN_INDEX",
+    ),
     ("views", "SELECT TABLE_NAME, SHA2(VIEW_DEFINITION, 256) FROM information_schema.VIEWS WHERE TABLE_SCHEMA = 'shop'"),
 ];
 

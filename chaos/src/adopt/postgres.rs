@@ -15,7 +15,7 @@ pub(super) const PASSWORD: &str = "old secret";
 
 /// What it holds, by questions.
 pub(super) const HOLDS: &[(&str, &str)] = &[
-    ("tables", "SELECT count(*)::text, md5(string_agg(o::text, ',' ORDER BY id)) FROM orders o"),
+    ("tables", "SELECT count(*)::text, sum(hashtextextended(o::text, 0))::text FROM orders o"),
     (
         "roles",
         "SELECT a.rolname::text, a.rolsuper::text, a.rolcanlogin::text, a.rolpassword, r.rolconfig::text \
@@ -36,6 +36,12 @@ pub(super) const HOLDS: &[(&str, &str)] = &[
         "SELECT proname::text, md5(pg_get_functiondef(oid)) FROM pg_proc WHERE pronamespace = 'public'::regnamespace ORDER BY 1",
     ),
     ("triggers", "SELECT tgname::text, pg_get_triggerdef(oid) FROM pg_trigger WHERE NOT tgisinternal ORDER BY 1"),
+    (
+        "columns",
+        "SELECT table_name::text, column_name::text, data_type::text, is_nullable::text, column_default::text \
+         FROM information_schema.columns WHERE table_schema = 'public' ORDER BY 1, ordinal_position",
+    ),
+    ("indexes", "SELECT indexdef FROM pg_indexes WHERE schemaname = 'public' ORDER BY 1"),
     ("views", "SELECT viewname::text, definition FROM pg_views WHERE schemaname = 'public' ORDER BY 1"),
 ];
 

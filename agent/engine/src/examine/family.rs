@@ -32,9 +32,13 @@ fn conclude(kind: EngineKind, facts: &Facts) -> Examined {
     findings.extend(Finding::about(
         false,
         &settings.fleeting,
-        "settings that were changed while the server ran and are written nowhere end with it",
+        "settings that were changed while the server ran do not come along, nor what its files say of them",
         "write them into `database.server_settings` if they are to stay",
     ));
+    let is_path =
+        |(name, value): &(&String, &String)| value.starts_with('/') && ["ssl_", "key"].iter().any(|part| name.contains(part));
+    let files: Vec<String> = settings.come.iter().filter(is_path).map(|(name, value)| format!("{name}={value}")).collect();
+    findings.extend(Finding::about(false, &files, "every member needs these files", "copy them there before it starts"));
     let holds = format!(
         "{} databases with {} tables, {} accounts",
         facts.databases.len(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use regent_core::EngineKind;
+use regent_core::versions::Version;
 
 use super::Access;
 use crate::error::{EngineError, Fault};
@@ -66,6 +67,8 @@ pub(super) struct Facts {
     pub(super) gtids: Vec<String>,
     /// Who reads its history.
     pub(super) followers: Vec<String>,
+    /// Options by which its binary log leaves databases out; no variable tells them.
+    pub(super) filters: Vec<String>,
     /// Accounts that pass the fences.
     pub(super) above_fences: Vec<String>,
 }
@@ -192,6 +195,7 @@ impl Facts {
             receives,
             gtids,
             followers: asker.names(&followers).await?,
+            filters: asker.filters(is_mysql).await?,
             above_fences: asker.names(&above).await?,
         })
     }
@@ -235,6 +239,15 @@ impl Asker<'_> {
         let hosts = |rows: Vec<&Row>| rows.iter().map(|row| row.text("Master_Host").to_owned()).collect();
         let receives = rows.iter().filter(|row| row.text("Slave_IO_Running") == "Yes").collect();
         Ok((hosts(rows.iter().collect()), hosts(receives)))
+    }
+
+    async fn filters(&mut self, is_mysql: bool) -> Result<Vec<String>, EngineError> {
+        // MySQL has another name for it from 8.2 on.
+        let version = self.names("SELECT VERSION() AS name").await?.concat();
+        let is_renamed = is_mysql && Version::of(&version).is_some_and(|version| version >= Version(8, 2, 0));
+        let rows = self.rows(if is_renamed { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" }).await?;
+        let given = rows.iter().flat_map(|row| ["Binlog_Do_DB", "Binlog_Ignore_DB"].map(|name| (name, row.text(name))));
+        Ok(given.filter(|(_, value)| !value.is_empty()).map(|(name, value)| format!("{}={value}", name.to_lowercase())).collect())
     }
 
     async fn count(&mut self, sql: &str) -> Result<u64, EngineError> {

@@ -75,6 +75,12 @@ fn judge(kind: EngineKind, facts: &Facts, config: &Config, members: &[MemberId],
         "accounts that may write where nobody should, once they are in the cluster",
         "REVOKE SUPER, CONNECTION_ADMIN, READ_ONLY ADMIN (MariaDB) and SYSTEM_VARIABLES_ADMIN (MySQL) ON *.* from those of applications",
     ));
+    all.extend(Finding::about(
+        true,
+        &facts.filters,
+        "its binary log leaves databases out, whose writes members would never get",
+        "take these out of its settings, and restart it",
+    ));
     if !ours {
         all.extend(family::names_of_ours(facts));
     }
@@ -240,6 +246,8 @@ mod tests {
             assert!(all.len() == 1 && all[0].refuses && all[0].what.contains("(db0)"), "{all:?}");
         }
         assert_eq!(said(Facts { sources: db0, ..facts(&logs) }), [], "it did once");
+        let filtered = said(Facts { filters: vec!["binlog_do_db=shop".to_owned()], ..facts(&good) });
+        assert!(filtered.len() == 1 && filtered[0].refuses && filtered[0].what.contains("binlog_do_db=shop"), "{filtered:?}");
         let floats = said(Facts { floats: vec!["shop.t.f".to_owned()], ..facts(&good) });
         assert!(floats.len() == 1 && floats[0].refuses && floats[0].what.contains("shop.t.f"), "{floats:?}");
     }

@@ -44,9 +44,12 @@ impl Mysql {
     }
 
     pub(super) async fn give_data_back(&self, host: &dyn Host) -> Result<(), EngineError> {
-        host.ask(Ask::Start(self.start()), STATEMENTS).await?;
+        // An attempt that was interrupted may have dropped the agent's own account.
+        let renewal = self.renew(&Secret::new("\0"));
+        host.ask(Ask::Start(renewal.start), STATEMENTS).await?;
         let undone = async {
             until_up(self, host, GIVE_BACK).await?;
+            host.ask(Ask::Write { files: renewal.after }, STATEMENTS).await?;
             let call = Call::new(GIVE_BACK, STATEMENTS);
             let mut session = self.unlogged.lock(&call).await?;
             session.run(&call, &format!("{OPEN}; DROP DATABASE IF EXISTS regent")).await?;

@@ -10,12 +10,11 @@ use regent_core::MemberId;
 use regent_supervisor::protocol::{Ask, Mend, Start};
 
 use super::directory::{ask, connect_when_up, stop_cleanly};
-use super::kept_log::SLOT;
 use super::session::{Target, identifier, literal};
 use super::{Postgres, hba, rule, settings};
 use crate::adoption::STATEMENTS;
 use crate::config::Secret;
-use crate::error::EngineError;
+use crate::error::{EngineError, Fault};
 use crate::examine::Heritage;
 use crate::host::Host;
 
@@ -53,20 +52,40 @@ impl Postgres {
 
     pub(super) async fn give_data_back(&self, host: &dyn Host, old: &Heritage) -> Result<(), EngineError> {
         self.look_at_programs(host, false).await?;
-        ask(host, Ask::Start(self.for_superuser(&old.superuser)), Duration::from_secs(60)).await?;
-        let undone = self.drop_roles(host, &old.superuser).await;
+        let mut start = self.for_superuser(&old.superuser);
+        // With less it does not start where somebody has read changes.
+        start.args.extend(["-c", "wal_level=logical"].map(str::to_owned));
+        ask(host, Ask::Start(start), Duration::from_secs(60)).await?;
+        let undone = async {
+            self.drop_slots(host, old).await?;
+            self.drop_roles(host, &old.superuser).await
+        };
+        let undone = undone.await;
         let stopped = stop_cleanly(host, GIVE_BACK).await;
         undone.and(stopped)
+    }
+
+    /// One that nobody moves on would keep all WAL for ever. Those of readers are people's.
+    async fn drop_slots(&self, host: &dyn Host, old: &Heritage) -> Result<(), EngineError> {
+        let target = self.as_superuser(&old.superuser);
+        let mut session = connect_when_up(host, &target).await?;
+        let readers = "SELECT slot_name::text AS name FROM pg_replication_slots WHERE slot_type = 'logical'";
+        let readers: Vec<String> = session.rows(readers).await?.iter().map(|row| row.text("name").to_owned()).collect();
+        if !readers.is_empty() && old.taken.get("wal_level").is_none_or(|level| level != "logical") {
+            let detail = format!(
+                "the old server does not start with logical replication slots ({}): start the cluster, drop them, and stop it again",
+                readers.join(", ")
+            );
+            return Err(EngineError::new(GIVE_BACK, Fault::Refused, detail));
+        }
+        let own = "slot_type = 'physical' AND slot_name ~ '^regent_'";
+        session.run(&format!("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE {own}")).await
     }
 
     async fn drop_roles(&self, host: &dyn Host, superuser: &str) -> Result<(), EngineError> {
         let target = self.as_superuser(superuser);
         let mut session = connect_when_up(host, &target).await?;
         let text = |row: &super::session::Row| row.text("name").to_owned();
-        // One that nobody moves on would keep all WAL for ever.
-        session
-            .run(&format!("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = '{SLOT}'"))
-            .await?;
         let roles: Vec<String> = session.rows(OWN_ROLES).await?.iter().map(text).collect();
         let databases = "SELECT datname::text AS name FROM pg_database WHERE datallowconn";
         let databases: Vec<String> = session.rows(databases).await?.iter().map(text).collect();

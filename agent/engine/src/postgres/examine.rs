@@ -53,6 +53,12 @@ fn judge(facts: &Facts) -> Vec<Finding> {
         ),
         about(
             true,
+            &facts.unlogged,
+            "unlogged tables would lose their rows: a member's server begins as a standby, which empties them",
+            "ALTER TABLE … SET LOGGED, or TRUNCATE where the rows do not matter",
+        ),
+        about(
+            true,
             &facts.names_taken,
             "roles with names that Regent needs for its own",
             "ALTER ROLE … RENAME TO …, or drop them",
@@ -189,6 +195,11 @@ mod tests {
     fn tablespaces_and_names_of_regents_own_are_refused() {
         says(&Facts { tablespaces: names(&["fast"]), ..good() }, "fast");
         says(&Facts { names_taken: names(&["regent_m1"]), ..good() }, "regent_m1");
+    }
+
+    #[test]
+    fn rows_that_the_first_start_would_take_away_are_refused() {
+        says(&Facts { unlogged: names(&["shop.cache"]), ..good() }, "shop.cache");
     }
 
     #[test]

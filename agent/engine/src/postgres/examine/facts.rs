@@ -49,6 +49,8 @@ pub(super) struct Facts {
     pub(super) resorted: Vec<String>,
     pub(super) without_password: Vec<String>,
     pub(super) extensions: Vec<String>,
+    /// Unlogged tables that have rows, or had some.
+    pub(super) unlogged: Vec<String>,
     /// Rules for clients that are more than a password.
     pub(super) rules: Vec<String>,
     /// Lines of both files that the server itself does not take.
@@ -75,13 +77,17 @@ const ON_COMMAND_LINE: &str = "SELECT name, current_setting(name) AS value FROM 
 const RESORTED: &str = "SELECT datname::text AS name FROM pg_database \
     WHERE datcollversion IS DISTINCT FROM pg_database_collation_actual_version(oid) AND datcollversion IS NOT NULL";
 
+const UNLOGGED: &str = "SELECT format('%s.%s', current_database(), oid::regclass) AS name FROM pg_class \
+    WHERE relpersistence = 'u' AND relkind = 'r' AND pg_relation_size(oid) > 0";
+
 const FOLLOWERS: &str = "SELECT coalesce(nullif(application_name, ''), usename::text) || coalesce(' from ' || client_addr::text, '') AS name FROM pg_stat_replication";
 
 /// Whoever has a password is let in anyway. A line that the server does not take may say anything.
 const RULES: &str = "SELECT auth_method || ' for ' || array_to_string(user_name, ',') || ' in ' || array_to_string(database, ',') \
     || coalesce(' from ' || address, '') AS name FROM pg_hba_file_rules WHERE error IS NULL AND NOT ('replication' = ANY (database)) \
     AND (auth_method NOT IN ('scram-sha-256', 'md5', 'password', 'peer', 'trust', 'ident') \
-         OR (type <> 'local' AND address NOT IN ('all', '0.0.0.0', '::', '127.0.0.1', '::1', 'samehost'))) \
+         OR (type <> 'local' AND (type <> 'host' OR database <> '{all}' OR user_name <> '{all}' \
+             OR address NOT IN ('all', '0.0.0.0', '::', '127.0.0.1', '::1', 'samehost')))) \
     UNION ALL SELECT 'line ' || line_number || ': ' || error FROM pg_hba_file_rules \
     WHERE error IS NOT NULL AND error NOT LIKE '%record cannot match because%'";
 
@@ -146,6 +152,7 @@ impl Facts {
             )
             .await?,
             extensions: Vec::new(),
+            unlogged: Vec::new(),
             rules: names(&mut session, RULES).await?,
             misread: names(&mut session, MISREAD).await?,
             doors: ClientRules::default(),
@@ -160,6 +167,7 @@ impl Facts {
             let mut session = target.connect(call).await?;
             let found = "SELECT extname || ' ' || extversion AS name FROM pg_extension WHERE extname <> 'plpgsql'";
             facts.extensions.extend(names(&mut session, found).await?);
+            facts.unlogged.extend(names(&mut session, UNLOGGED).await?);
         }
         facts.extensions.sort();
         facts.extensions.dedup();
