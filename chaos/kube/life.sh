@@ -41,7 +41,8 @@ within() {
 # as NAMESPACE NAME USER PASSWORD STATEMENT: through the router of a pod that runs.
 as() {
   local pod
-  pod=$(kubectl -n "$1" get pods -l "regent.dev/cluster=$2" --field-selector status.phase=Running -o name | sed -n 1p)
+  pod=$(kubectl -n "$1" get pods -l "regent.dev/cluster=$2" -o json |
+    jq -r '.items | map(select(.status.phase == "Running")) | sort_by(any(.status.conditions[]; .type == "Ready" and .status != "True")) | .[0].metadata.name')
   if [ "$engine" = postgres ]; then
     kubectl -n "$1" exec "$pod" -c database -- env PGPASSWORD="$4" PGCONNECT_TIMEOUT=5 psql -h 127.0.0.1 -p 6001 -U "$3" -v ON_ERROR_STOP=1 -qtAc "$5" app
   else

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # A database's life by HTTP, on a real Kubernetes of three nodes and a real S3 server that this starts and ends (root only):
 #
-#   POST ─► rows ─► new passwords while somebody logs in all the time, and the primary is lost ─► a backup by POST ─► the table is dropped ─► a new database in another namespace, as it was the second before
+#   POST ─► rows ─► new passwords while somebody logs in all the time, and the primary is lost ─► a backup and a snapshot by POST ─► the table is dropped ─► a new database in another namespace, as it was the second before
 #        ─► the same in place ─► a switchover by POST ─► the primary's pod is deleted by force
 #
 #   chaos/kube/test-objects.sh [--engine mysql|mariadb|postgres] [--programs DIR] [--keep]
@@ -31,6 +31,7 @@ look() {
 }
 
 play() {
+  "$here/csi.sh" --name "$name"
   kubectl create namespace life >/dev/null
   "$helm" upgrade --install copy "$top/charts/regent-tenant" --set 'admin={account:life/team}' >/dev/null
   kubectl -n life create serviceaccount team >/dev/null
@@ -42,7 +43,7 @@ play() {
 
   began=$SECONDS
   local wish
-  wish=$(jq -n --arg engine "$engine" '{ namespace: "life", name: "shop", engine: $engine, storage: "1Gi", cpu: "200m", memory: "1Gi",
+  wish=$(jq -n --arg engine "$engine" '{ namespace: "life", name: "shop", engine: $engine, storage: "1Gi", storageClass: "snapshots", cpu: "200m", memory: "1Gi",
     backup: { store: "s3://backups/objects", secret: "keys" },
     pod: { metadata: { annotations: { 
       "regent.dev/settings": ({ durability: "sync", lease_ms: 9000, rpc_timeout_ms: 900, stop_budget_ms: 2250, kill_budget_ms: 900, health_budget_ms: 4500 } | tojson) } } } }')
@@ -61,6 +62,9 @@ play() {
   within 30 'an answer to the POST' ask POST /life/shop/backups '{"name": "by-hand"}'
   within 180 'the backup' is /life/shop/backups '[.items[] | select(.name == "by-hand")][0].status.state | . == "Ready" or . == "Verified"'
   took 'a backup by request'
+  within 30 'an answer to the POST' ask POST /life/shop/backups '{"name": "noon", "method": "snapshot"}'
+  within 120 'the snapshot' is /life/shop/backups '[.items[] | select(.name == "noon")][0].status.state | . == "Taken" or . == "Verified"'
+  took 'a snapshot by request'
 
   sql life shop 'INSERT INTO orders VALUES (4)'
   sleep 2

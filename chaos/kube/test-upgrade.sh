@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# An object of kind Database comes from PostgreSQL 17 to 18 under a writer, on a real Kubernetes of three nodes and a real S3 server that this
+# An object of kind Database comes from PostgreSQL 17 to 18 under a writer, its controller killed again and again, on a real Kubernetes of three nodes and a real S3 server that this
 # starts and ends (root only):
 #
 #   version: "18" ─► rehearsed ─► a word ─► 18, and no acknowledged row is lost ─► taken back ─► another word ─► 18 ─► the old data go
@@ -9,6 +9,7 @@
 # The options are explained in life.sh.
 set -euo pipefail
 . "$(dirname "$0")/life.sh"
+. "$(dirname "$0")/writer.sh"
 begin_life upgrade --engine postgres "$@"
 
 object() { kubectl -n grows get database shop -o json | jq -er "$1"; }
@@ -27,17 +28,9 @@ look() {
     kubectl -n grows get events --sort-by=.lastTimestamp | tail -n 15; kubectl -n regent-system logs deployment/regent-databases --tail=10
     kubectl -n grows logs shop-2 --all-containers --prefix --tail=25 --ignore-errors=true; } 2>&1 | cut -c1-400 >&2 || true
 }
-# Each row that this writer was told of must be there afterwards.
-writes() { # (in the background; it ends when the file goes)
-  local n=0
-  while [ -e "$state/log/writes" ]; do
-    n=$((n + 1))
-    if sql "INSERT INTO written VALUES ($n)" >/dev/null 2>&1; then echo "$n" >>"$state/log/acknowledged"; fi
-  done
-}
 
 play() {
-  local writer lost
+  trap 'rm -f "${goes_on:-}"' EXIT
   "$here/images.sh" pack postgres 18 "$state/postgres-18.tar"
   "$here/images.sh" load "$state/postgres-18.tar" --name "$name" >/dev/null 2>&1 || fail 'the image of PostgreSQL 18 could not be loaded'
   rm "$state/postgres-18.tar"
@@ -52,23 +45,16 @@ play() {
   within 180 'the first table' sql 'CREATE TABLE written (n int PRIMARY KEY)'
   within 180 'three copies' three
   took 'a database of PostgreSQL 17'
-  rm -f "$state/log/acknowledged"
-  touch "$state/log/writes"
-  writes &
-  writer=$!
+  begin_writes grows
   kubectl -n grows patch database shop --type merge -p '{"spec":{"version":"18"}}' >/dev/null
   within 420 'a rehearsal, and what it has told' says 'regent.dev/upgrade=18 '
   serves 17 || fail 'nobody has decided yet'
-  took "rehearsed: $(object .status.says | grep -o 'about [0-9]* s')"
+  gap "rehearsed, $(object .status.says | grep -o 'about [0-9]* s')"
   annotate upgrade=18
   within 420 'the new server' serves 18
-  took 'upgraded'
   within 420 'three copies of the new data' three
-  rm "$state/log/writes"
-  wait "$writer"
-  lost=$(sql 'SELECT n FROM written' | sort | comm -13 - <(sort "$state/log/acknowledged") | wc -l)
-  [ "$lost" = 0 ] || fail "$lost acknowledged rows are gone"
-  took "copied by the others; $(wc -l <"$state/log/acknowledged") rows acknowledged, none lost"
+  gap 'upgraded, and copied by the others'
+  end_writes sql 'SELECT n FROM written'
   sql 'INSERT INTO written VALUES (0)'
   annotate restore=undo
   within 180 'the old server' serves 17

@@ -159,6 +159,13 @@ fn object(bytes: &Bytes) -> Result<Map<String, Value>, Problem> {
     }
 }
 
+/// A field that is misspelt would ask for something else than is meant.
+fn only(body: &Map<String, Value>, fields: &[&str]) -> Result<(), Problem> {
+    let Some(other) = body.keys().find(|key| !fields.contains(&key.as_str())) else { return Ok(()) };
+    let words = format!("there is no field `{other}` here, only `{}`", fields.join("`, `"));
+    Err(Problem::new(StatusCode::BAD_REQUEST, &words, "correct it, or leave it out"))
+}
+
 fn json_reply(status: StatusCode, body: &Value) -> Reply {
     reply(status, "application/json", body.to_string())
 }
@@ -188,7 +195,9 @@ async fn make(upstream: &Upstream, kind: Kind, place: &Place, spec: Value) -> Re
         Ok(made) => Ok((StatusCode::CREATED, made)),
         Err(problem) if problem.status() == StatusCode::CONFLICT => {
             let found = upstream.get(kind, place).await.map_err(|_| problem)?;
-            if is_within(&spec, &found["spec"]) {
+            // These have no defaults, and another one is another object.
+            let is_same = |field: &&str| spec[*field] == found["spec"][*field];
+            if is_within(&spec, &found["spec"]) && ["from", "snapshotClass"].iter().all(is_same) {
                 return Ok((StatusCode::OK, found));
             }
             let words = format!("{} {}/{} is there already, and is another", kind.as_str(), place.namespace, place.name);
@@ -232,14 +241,14 @@ impl Caller {
 
     async fn backups(&self, place: &Place) -> Result<Reply, Problem> {
         let found = self.upstream.get(Kind::Database, place).await?;
-        let query = Map::from_iter([("namespace".to_owned(), json!(place.namespace))]);
-        let all = self.upstream.list(Kind::Backup, &query).await?;
-        let of_it = |object: &&Value| object["spec"]["database"] == place.name.as_str();
-        let items: Vec<Value> = all["items"].as_array().into_iter().flatten().filter(of_it).map(backup).collect();
+        let all = self.upstream.all(Kind::Backup, &place.namespace).await?;
+        let items: Vec<Value> =
+            all.iter().filter(|object| object["spec"]["database"] == place.name.as_str()).map(backup).collect();
         Ok(json_reply(StatusCode::OK, &json!({ "recovery": found["status"]["recovery"], "items": items })))
     }
 
     async fn save(&self, place: &Place, body: &Map<String, Value>) -> Result<Reply, Problem> {
+        only(body, &["name", "method", "snapshotClass"])?;
         let name = match body.get("name") {
             Some(name) => route::name(name.as_str().unwrap_or_default())?,
             None => format!("{}-{}", place.name, self.stamp()?.to_ascii_lowercase()),
@@ -247,12 +256,17 @@ impl Caller {
         // Of a database that is not there nothing would ever be made.
         self.upstream.get(Kind::Database, place).await?;
         let record = Place { name, ..place.clone() };
-        let (status, made) = make(&self.upstream, Kind::Backup, &record, json!({ "database": place.name })).await?;
+        let mut spec = body.clone();
+        spec.remove("name");
+        spec.entry("method").or_insert_with(|| json!(crate::database::backup::Method::default()));
+        spec.insert("database".to_owned(), json!(place.name));
+        let (status, made) = make(&self.upstream, Kind::Backup, &record, Value::Object(spec)).await?;
         Ok(at(json_reply(status, &backup(&made)), place, "/backups"))
     }
 
     /// The process that sees to databases does it: who may change the object may ask for it.
     async fn hand_over(&self, place: &Place, body: &Map<String, Value>) -> Result<Reply, Problem> {
+        only(body, &["to"])?;
         let to = match body.get("to") {
             None | Some(Value::Null) => "any".to_owned(),
             Some(pod) => route::name(pod.as_str().unwrap_or_default())?,
@@ -262,13 +276,7 @@ impl Caller {
 
     /// As [`Caller::hand_over`]. What is no time is said by the status: it is judged where it counts.
     async fn renew(&self, place: &Place, body: &Map<String, Value>) -> Result<Reply, Problem> {
-        if let Some(other) = body.keys().find(|key| *key != "keep") {
-            return Err(Problem::new(
-                StatusCode::BAD_REQUEST,
-                &format!("there is no field `{other}` here"),
-                "say `keep`, or nothing",
-            ));
-        }
+        only(body, &["keep"])?;
         let keep = body.get("keep").map_or("24h", |keep| keep.as_str().unwrap_or_default());
         let good = !keep.is_empty() && keep.len() <= 20 && keep.bytes().all(|byte| byte.is_ascii_alphanumeric());
         if !good {

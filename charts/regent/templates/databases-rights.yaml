@@ -32,11 +32,13 @@ spec:
         variables.kind == 'secrets' && variables.marks && object.metadata.name.endsWith('-regent') && object.type == oldObject.type &&
         object.?data.orValue({}).all(key, key == 'application' || (has(oldObject.data) && key in oldObject.data && object.data[key] == oldObject.data[key])) &&
         oldObject.?data.orValue({}).all(key, has(object.data) && key in object.data)
-    # Of its spec Kubernetes itself lets nothing else change.
+    # Of its spec Kubernetes itself lets nothing else change. One annotation says what it holds.
     - name: size
       expression: >-
         variables.kind == 'persistentvolumeclaims' && variables.marks && has(object.metadata.labels) &&
-        'regent.dev/cluster' in object.metadata.labels && object.metadata.?annotations == oldObject.metadata.?annotations
+        'regent.dev/cluster' in object.metadata.labels && [[object, oldObject], [oldObject, object]].all(pair,
+        pair[0].metadata.?annotations.orValue({}).all(key, key == 'regent.dev/data' ||
+        pair[1].metadata.?annotations[?key] == pair[0].metadata.?annotations[?key]))
     # The first member of a database that begins with a snapshot.
     - name: begins
       expression: >-

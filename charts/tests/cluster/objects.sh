@@ -9,7 +9,7 @@ if [ -z "$mine" ]; then
   return 0
 fi
 allowed "the chart is upgraded with the kinds and HTTP" chart upgrade "$release" "$charts/regent" --set fullnameOverride="$release" \
-  --set databases.enabled=true --set rest.enabled=true
+  --set databases.enabled=true --set databases.snapshotsAcrossNamespaces=true --set rest.enabled=true
 made_by='"labels":{"app.kubernetes.io/managed-by":"regent-databases","regent.dev/cluster":"shop"}'
 thing() { printf '{"apiVersion":"%s","kind":"%s","metadata":{"name":"%s",%s}%s}' "$1" "$2" "$3" "$made_by" "${4:-}"; }
 applied() { as "$keeper" PATCH "$1?$dry&fieldManager=regent-databases&force=true" "$2" $apply; }
@@ -74,6 +74,27 @@ keeper_request() {
   esac
 }
 each_verb keeper "/apis/rbac.authorization.k8s.io/v1/clusterroles/$release-databases-objects" keeper_request
+leases=/apis/coordination.k8s.io/v1/namespaces/$system/leases
+lease() { thing coordination.k8s.io/v1 Lease "$1"; }
+as admin POST "$leases" "$(lease "$release-databases")" >/dev/null
+as admin POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions "$(as admin GET /apis/apiextensions.k8s.io/v1/customresourcedefinitions/volumesnapshots.snapshot.storage.k8s.io |
+  jq -c '{ apiVersion, kind, metadata: { name: "volumesnapshotcontents.snapshot.storage.k8s.io", annotations: .metadata.annotations },
+    spec: (.spec + { scope: "Cluster", names: { kind: "VolumeSnapshotContent", plural: "volumesnapshotcontents" } }) }')" >/dev/null
+contents=/apis/snapshot.storage.k8s.io/v1/volumesnapshotcontents
+content() { thing snapshot.storage.k8s.io/v1 VolumeSnapshotContent "$1" ',"spec":{"deletionPolicy":"Retain","source":{"snapshotHandle":"x"}}'; }
+eventually as admin POST "$contents" "$(content noon)" >/dev/null
+other_request() {
+  case $1/$2 in
+    leases/get) as "$keeper" GET "$leases/$release-databases" ;;
+    leases/update) as "$keeper" PUT "$leases/$release-databases?$dry" "$(as admin GET "$leases/$release-databases")" ;;
+    leases/create) as "$keeper" POST "$leases?$dry" "$(lease another)" ;;
+    volumesnapshotcontents/get) as "$keeper" GET "$contents/noon" ;;
+    volumesnapshotcontents/create) as "$keeper" POST "$contents?$dry" "$(content another)" ;;
+    *) echo "no request is known that needs $1/$2"; return 1 ;;
+  esac
+}
+each_verb keeper "/apis/rbac.authorization.k8s.io/v1/namespaces/$system/roles/$release-databases-lease" other_request
+each_verb keeper "/apis/rbac.authorization.k8s.io/v1/clusterroles/$release-databases-snapshots" other_request
 for path in "/api/v1/nodes" "/apis/rbac.authorization.k8s.io/v1/clusterroles"; do
   refused "who sees to databases may not read $path" forbidden as "$keeper" GET "$path"
 done
@@ -93,7 +114,8 @@ refused "it may have Kubernetes put no account's token into a Secret" "for appli
   "$(thing v1 Secret more ',"type":"kubernetes.io/service-account-token"' | jq -c '.metadata.annotations = { "kubernetes.io/service-account.name": "default" }')"
 allowed "it copies the keys of a store" as "$keeper" POST "$core/secrets?$dry" "$(thing v1 Secret more ',"type":"Opaque"')"
 refused "it makes no volume but out of a snapshot" "its own objects only" as "$keeper" POST "$core/persistentvolumeclaims?$dry" "$(thing v1 PersistentVolumeClaim more "$claim")"
-refused "nor mark a volume" "its own objects only" patch "$keeper" "$core/persistentvolumeclaims/data-shop-0" '{"metadata":{"annotations":{"a":"b"}}}'
+allowed "it notes on a volume what that holds" patch "$keeper" "$core/persistentvolumeclaims/data-shop-0" '{"metadata":{"annotations":{"regent.dev/data":"mysql 8.4"}}}'
+refused "and marks it in no other way" "its own objects only" patch "$keeper" "$core/persistentvolumeclaims/data-shop-0" '{"metadata":{"annotations":{"a":"b"}}}'
 for reach in '.volumes = [{ name: "x", hostPath: { path: "/" } }]' '.hostPID = true' '.containers[0].securityContext.privileged = true' \
   '.containers[0].securityContext.capabilities.add = ["SYS_ADMIN"]'; do
   refused "no pod that it makes has $reach" "reaches its node" as "$keeper" POST "$sets?$dry" "$(thing apps/v1 StatefulSet more "$set" | jq -c ".spec.template.spec |= ($reach)")"

@@ -89,7 +89,11 @@ pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Re
             Step::HandOver { .. } => plan = plan.with_end(error.of_wish()),
             Step::BringBack { .. } => plan = plan.with_no_restore(error.of_wish(), error.is_refusal()),
             Step::Upgrade { step: UpgradeStep::Begin, .. } => plan = plan.with_no_upgrade(error.of_wish()),
-            Step::MakeWay { .. } | Step::Lower { .. } => {}
+            Step::MakeWay { .. } | Step::Lower { .. } | Step::Mark { .. } => {}
+            Step::Grow { .. } => {
+                let remedy = "its StorageClass needs allowVolumeExpansion, its quota room; or say the old `storage` again";
+                plan = plan.with_failure(&format!("{error}: {remedy}"), &now);
+            }
             // Of an account that was never told to anybody: what cannot be is remembered, and an older agent is asked again later.
             Step::Renew { account, told, .. } if told.user.is_empty() => {
                 if matches!(&error, StepError::Agent(AgentError::Refused { status, .. }) if status.as_u16() == 422) {
@@ -183,6 +187,12 @@ impl Hands<'_> {
                 let (params, size) = (PatchParams::default(), Patch::Merge(&size));
                 let how = if matches!(step, Step::Lower { .. }) { "smaller" } else { "larger" };
                 call(format!("make volume {claim} {how}"), api.patch(claim, &params, &size)).await.map(drop)?;
+            }
+            Step::Mark { claim, data } => {
+                let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), self.namespace);
+                let mark = json!({ "metadata": { "annotations": { super::state::DATA: data } } });
+                let (params, mark) = (PatchParams::default(), Patch::Merge(&mark));
+                call(format!("note on volume {claim} what it holds"), api.patch(claim, &params, &mark)).await.map(drop)?;
             }
             Step::HandOver { pod, to } => self.reach.ask(pod, "/switchover", &json!({ "to": to })).await.map(drop)?,
             Step::BringBack { pod, to } => return Ok(self.reach.ask(pod, "/restore", &json!({ "to": to })).await?),

@@ -70,6 +70,7 @@ pub struct DatabaseSpec {
     /// Size of each member's volume. It may only grow; a size that no volume has reached can be taken back.
     #[serde(default = "ten_gib")]
     #[schemars(regex(pattern = r"^[0-9]+(Mi|Gi|Ti)$"))]
+    #[x_kube(validation = Rule::new("quantity(self).compareTo(quantity('256Mi')) >= 0").message("no server's first data fit into less than 256Mi of storage"))]
     pub storage: String,
     /// How far the volumes grow by themselves, a quarter at a time, whenever one is 80 % full. Absent: not at all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -81,6 +82,7 @@ pub struct DatabaseSpec {
     /// Processors that each member can count on: "2", "500m".
     #[serde(default = "one")]
     #[schemars(regex(pattern = r"^([0-9]+m|[0-9]+(\.[0-9]{1,3})?)$"))]
+    #[x_kube(validation = Rule::new("quantity(self).isGreaterThan(quantity('0'))").message("a server needs a share of a processor: say at least cpu: 100m"))]
     pub cpu: String,
     /// Memory of each server. Its caches and connections follow from it.
     #[serde(default = "two_gib")]
@@ -102,7 +104,7 @@ pub struct DatabaseSpec {
     /// begun is finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(
-        pattern = r"^((Mon|Tue|Wed|Thu|Fri|Sat|Sun)(,(Mon|Tue|Wed|Thu|Fri|Sat|Sun))* )?[0-2][0-9]:[0-5][0-9]-[0-2][0-9]:[0-5][0-9]( [A-Za-z]+(/[-+A-Za-z0-9_]+)*)?$"
+        pattern = r"^((Mon|Tue|Wed|Thu|Fri|Sat|Sun)(,(Mon|Tue|Wed|Thu|Fri|Sat|Sun))* )?([01][0-9]|2[0-3]):[0-5][0-9]-([01][0-9]|2[0-3]):[0-5][0-9]( [A-Za-z]+(/[-+A-Za-z0-9_]+)*)?$"
     ))]
     pub restarts: Option<String>,
     /// false: it sleeps. All servers are stopped in order, the data stay.

@@ -24,7 +24,7 @@ use super::kind::{Database, Origin};
 use super::origin::{Found, copy, found};
 use super::plan::server;
 use super::restore;
-use super::state::{Claim, Seen, Set, refused_pod, renewed, trouble};
+use super::state::{Claim, Seen, Set, has_primary, refused_pod, renewed, trouble};
 use super::template::MAKER;
 use super::volume;
 use crate::client::{ApiError, call};
@@ -87,6 +87,7 @@ impl<'a> Looker<'a> {
         let theirs = places.filter_map(|(kind, found)| Some((kind, found.filter(|found| !self.is_ours(found))?)));
         let taken: Vec<String> =
             theirs.map(|(kind, found)| format!("{kind} {}", found.name.as_deref().unwrap_or_default())).collect();
+        let taken = if taken.is_empty() && set.is_none() { self.foreign_claims(name).await? } else { taken };
         if !taken.is_empty() {
             return Ok((Seen { taken, ..Seen::default() }, Reach::nobody(self.agent_port)));
         }
@@ -142,6 +143,8 @@ impl<'a> Looker<'a> {
             set,
             origin,
             claims: claims.iter().filter_map(|claim| Claim::of(claim, name)).collect(),
+            has_primary: has_primary(&pods),
+            nodes: pods.iter().filter_map(|pod| pod.spec.as_ref()?.node_name.clone()).collect(),
             lacks: account.is_none() || policy.is_none(),
             view,
             backups,
@@ -157,6 +160,17 @@ impl<'a> Looker<'a> {
             trouble,
         };
         Ok((seen, reach))
+    }
+
+    /// Claims that its pods would mount by their names, and that are not of a cluster of this name.
+    async fn foreign_claims(&self, name: &str) -> Result<Vec<String>, ApiError> {
+        let others = ListParams::default().labels(&format!("{}!={name}", names::CLUSTER));
+        let others = self.list::<PersistentVolumeClaim>(&others).await?;
+        Ok(others
+            .iter()
+            .filter_map(|claim| Claim::of(claim, name))
+            .map(|claim| format!("PersistentVolumeClaim {}", claim.name))
+            .collect())
     }
 
     /// Whether there are data of its own.

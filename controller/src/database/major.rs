@@ -13,7 +13,6 @@ use regent_core::backup::{Rehearsal, RestoreStatus, UpgradeStep};
 
 use super::kind::{Database, Engine, Upgrade};
 use super::plan::{Step, copies_of, name, server};
-use super::restore::RESTORE;
 use super::rollout::{Course, data_version, is_between, refused, same_series, waits};
 use super::state::Seen;
 use super::upgrade::{Change, UPGRADE, before, last_of, word};
@@ -75,7 +74,7 @@ pub(super) fn lands(database: &Database, seen: &Seen, wanted: String) -> Course 
     };
     if let Some((set, doing)) = seen.set.as_ref().zip(doing) {
         // Its pod alone has the data that may count in a moment, and the others serve if they do not.
-        let words = format!("{last}: {doing}. {RESTORE}=undo calls that off");
+        let words = format!("{last}: {doing}. {} calls that off", restore::next(database, "undo"));
         return Course { least: set.partition, told: known, ..Course::stay(set.version.clone(), (UPGRADING, words)) };
     }
     let is_alone = seen.view.as_ref().is_some_and(|view| server(view) == Some(last.as_str()) && copies_of(view).count() == 1);
@@ -86,8 +85,9 @@ pub(super) fn lands(database: &Database, seen: &Seen, wanted: String) -> Course 
     }
     let told = known.filter(|known| has_both && same_series(database, &known.to, &wanted)).map(|known| {
         let (name, Upgrade { from, to, .. }) = (name(database), &known);
+        let [done, undo] = ["done", "undo"].map(|word| restore::next(database, word));
         let says = format!(
-            "the data are of PostgreSQL {to}: ANALYZE each database, and look at them. kubectl annotate database {name} --overwrite {RESTORE}=done removes those of {from}, which are kept; {RESTORE}=undo brings them back, without what was written since"
+            "the data are of PostgreSQL {to}: ANALYZE each database, and look at them. kubectl annotate database {name} --overwrite {done} removes those of {from}, which are kept; {undo} brings them back, without what was written since"
         );
         Upgrade { says, failed: String::new(), ..known }
     });
@@ -104,7 +104,8 @@ pub(super) fn way_back(database: &Database, seen: &Seen, wanted: &str) -> String
     if seen.set.as_ref().is_some_and(|set| set.older.is_some()) {
         let name = name(database);
         return format!(
-            "kubectl annotate database {name} --overwrite {RESTORE}=undo brings back those of before the upgrade, if they are still kept"
+            "kubectl annotate database {name} --overwrite {} brings back those of before the upgrade, if they are still kept",
+            restore::next(database, "undo")
         );
     }
     format!("restore a backup of {wanted} into another Database")
@@ -141,10 +142,13 @@ fn stage(database: &Database, seen: &Seen, change: Change<'_>, upgrade: &mut Upg
     match &seen.view {
         _ if !database.spec.running => waits("the database sleeps"),
         _ if is_tried => tried(database, seen, wanted, upgrade, now),
-        _ if restore::is_open(database) => waits(&format!("a restore is under way, which {RESTORE}=undo gives up")),
+        _ if restore::is_open(database) => {
+            waits(&format!("a restore is under way, which {} gives up", restore::next(database, "undo")))
+        }
         _ if seen.set.as_ref().is_some_and(|set| set.older.is_some()) => waits(&format!(
-            "the data of before the last upgrade are kept, and kubectl annotate database {} --overwrite {RESTORE}=done removes them",
-            name(database)
+            "the data of before the last upgrade are kept, and kubectl annotate database {} --overwrite {} removes them",
+            name(database),
+            restore::next(database, "done")
         )),
         Some(view) if server(view).is_some() && copies_of(view).count() >= all => {
             Stage { is_tried: true, step: None, why: ("RollingOut", first_words(&last_of(database, seen), upgrade)) }
@@ -177,7 +181,8 @@ fn tried(database: &Database, seen: &Seen, wanted: &str, upgrade: &mut Upgrade, 
     };
     if told.kept {
         let words = format!(
-            "{wanted} waits: {pod} keeps other data from before, and kubectl annotate database {name} --overwrite {RESTORE}=done removes them; {back}"
+            "{wanted} waits: {pod} keeps other data from before, and kubectl annotate database {name} --overwrite {} removes them; {back}",
+            restore::next(database, "done")
         );
         return stage(None, "UpgradeWaits", words);
     }

@@ -50,6 +50,13 @@ pub enum Step {
         /// The new size.
         to: String,
     },
+    /// Write on a volume what it holds.
+    Mark {
+        /// Name of the claim.
+        claim: String,
+        /// See [`super::state::DATA`].
+        data: String,
+    },
     /// Tell applications how they connect.
     Publish(Object),
     /// Have the primary, whose pod this is, hand over: to the member of another pod, or to whoever is best.
@@ -160,9 +167,14 @@ pub fn plan(database: &Database, seen: &Seen, now: &str) -> Plan {
             restore = noted;
             steps.extend(bring_back);
             steps.extend(schedule::steps(database, seen, at));
+            steps.extend(rollout::marks(database, seen));
             settled
         }
         Err(why) => {
+            if database.status.is_none() {
+                // Wishes that it was made with count for nothing, also at the first look that is not refused.
+                (switchover, restore) = (switch::step(database, seen).1, restore::step(database, seen).1);
+            }
             course.tag.clear();
             course.told = database.status.as_ref().and_then(|status| status.upgrade.clone());
             Err(why)
@@ -188,6 +200,7 @@ pub fn plan(database: &Database, seen: &Seen, now: &str) -> Plan {
     let upgrade = course.told.as_ref().map(|upgrade| upgrade.says.clone());
     let says =
         said.or(restores).or(upgrade).or_else(|| room::warning(database, seen)).or_else(|| schedule::warning(database, seen));
+    let says = says.or_else(|| crowded(database, seen));
     let known = database.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
     let waits = seen.records.iter().any(Backup::is_being_made) || restore.as_ref().is_some_and(|restore| !restore.over);
     let (is_busy, is_well) = (waits || steps.iter().any(|step| !step.can_wait()), says.is_none());
@@ -328,6 +341,17 @@ fn redundant(database: &Database, copies: usize) -> Finding {
     }
 }
 
+/// Kubernetes spreads pods where it can, and puts them together where it cannot.
+fn crowded(database: &Database, seen: &Seen) -> Option<String> {
+    let on = |node: &String| seen.nodes.iter().filter(|other| *other == node).count();
+    let members = usize::try_from(database.spec.members).ok().filter(|members| *members > 2 && *members == seen.nodes.len())?;
+    let node = seen.nodes.iter().find(|node| on(node) * 2 > members)?;
+    Some(format!(
+        "{} of {members} members are on the node {node}, whose loss would stop the database: move one to another node",
+        on(node)
+    ))
+}
+
 fn settled(database: &Database, seen: &Seen, steps: &[Step], now: &str) -> Finding {
     let wanted = room::wanted(database, seen);
     if let Some(claim) =
@@ -353,6 +377,9 @@ fn settled(database: &Database, seen: &Seen, steps: &[Step], now: &str) -> Findi
         Some(set) if !set.rolled_out => {
             if let Some(words) = rollout::waits(database, now).filter(|_| set.partition >= scale::pods(database, seen)) {
                 return Err(("WaitsForWindow", words));
+            }
+            if let Some(words) = rollout::held_up(database, seen) {
+                return Err(("WaitsForCopies", words));
             }
             let going = || match set.partition {
                 0 => "pods are being started or replaced, one after the other".to_owned(),
@@ -392,7 +419,7 @@ impl Step {
         match self {
             Self::Renew { told, .. } => told.user.is_empty(),
             // What a person must change may take days; what it becomes calls for the next look.
-            Self::Snapshot(_) | Self::Lower { .. } => true,
+            Self::Snapshot(_) | Self::Lower { .. } | Self::Mark { .. } => true,
             _ => false,
         }
     }
@@ -413,7 +440,8 @@ impl Plan {
         if let Some(settled) = self.status.conditions.iter_mut().find(|condition| condition.type_ == "Settled") {
             *settled = condition("Settled", Err(("Refused", what.to_owned())), &known, now);
         }
-        what.clone_into(&mut self.status.says);
+        let serving = self.status.conditions.iter().find(|condition| condition.reason == "NoPrimary");
+        self.status.says = serving.map_or_else(|| what.to_owned(), |serving| format!("{}; {what}", serving.message));
         // One that fails again and again is tried less and less often.
         self.again = pause(&self.status.conditions, now.parse().unwrap_or(Timestamp::UNIX_EPOCH));
         self

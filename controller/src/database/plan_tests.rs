@@ -27,7 +27,8 @@ pub(in crate::database) fn healthy(database: &Database) -> Seen {
     let member =
         |id: u64, state: &str| Member { id, name: format!("shop-{}", id - 1), state: state.to_owned(), ..Member::default() };
     let members = vec![member(1, "running"), member(2, "streaming"), member(3, "streaming")];
-    let claim = |number: i32| Claim { name: format!("data-shop-{number}"), number, wanted: 10 * GIB, has: 10 * GIB };
+    let claim =
+        |number: i32| Claim { name: format!("data-shop-{number}"), number, wanted: 10 * GIB, has: 10 * GIB, ..Claim::default() };
     let set = Set { version: "17".to_owned(), storage: "10Gi".to_owned(), rolled_out: true, ..Set::default() };
     let mut seen = Seen {
         set: Some(set),
@@ -308,4 +309,79 @@ fn pods_that_a_newer_controller_would_make_otherwise_are_replaced_and_a_change_t
     let plan = plan(&database, &seen, NOW);
     let Some(Step::Apply(set)) = plan.steps.last() else { panic!("{plan:?}") };
     assert_eq!(set.body["spec"]["updateStrategy"]["rollingUpdate"]["partition"], 2);
+}
+
+#[test]
+fn no_member_with_data_is_ended_while_another_one_has_none_unless_people_insist() {
+    let mut database = database(json!({ "engine": "postgres" }));
+    let mut seen = healthy(&database);
+    let made_of = made_of(&database, &seen);
+    let view = seen.view.as_mut().unwrap();
+    (view.primary, view.members[0].state, view.members[1].state) = (Some(2), "stopped".to_owned(), "running".to_owned());
+    seen.set.as_mut().unwrap().made_of.clear();
+    assert_eq!(rollout::partition(&database, &seen, &made_of, NOW), 3, "it does not begin");
+    seen.set = Some(Set { made_of: made_of.clone(), partition: 2, rolled_out: false, ..seen.set.unwrap() });
+    seen.renewed = [2].into();
+    let waiting = plan(&database, &seen, NOW);
+    assert_eq!((reason(&waiting, "Settled").as_str(), waiting.steps), ("False WaitsForCopies", vec![]), "nor go on");
+    assert!(waiting.status.says.starts_with("shop-1 is replaced when shop-0 has all data"), "{}", waiting.status.says);
+    database.metadata.annotations = Some([(rollout::ANYWAY.to_owned(), "4".to_owned())].into());
+    assert_eq!(rollout::partition(&database, &seen, &made_of, NOW), 1);
+}
+
+#[test]
+fn a_database_that_only_the_controller_cannot_reach_is_not_taken_for_down() {
+    let mut database = database(json!({ "engine": "postgres" }));
+    let unheard = Seen { view: None, renewed: [].into(), has_primary: true, ..healthy(&database) };
+    database.status = Some(plan(&database, &unheard, NOW).status);
+    assert_eq!(rollout::partition(&database, &unheard, &made_of(&database, &unheard), "2026-01-01T01:00:00Z"), 2);
+}
+
+#[test]
+fn volumes_say_what_they_hold_and_no_other_series_gets_them() {
+    let old = database(json!({ "engine": "mysql", "version": "8.4" }));
+    let mut seen = healthy(&old);
+    seen.view.as_mut().unwrap().members[0].version = "8.4.2".to_owned();
+    let mark = Step::Mark { claim: "data-shop-0".to_owned(), data: "mysql 8.4".to_owned() };
+    assert!(plan(&old, &seen, NOW).steps.contains(&mark));
+    seen.claims.iter_mut().for_each(|claim| claim.data = "mysql 8.4".to_owned());
+    assert_eq!(rollout::marks(&old, &seen), []);
+    let left = Seen { set: None, view: None, ..seen };
+    for (engine, version, refused) in
+        [("mysql", "8.4.7", false), ("mysql", "9.7", true), ("mysql", "8", true), ("mariadb", "8.4", true)]
+    {
+        let plan = plan(&database(json!({ "engine": engine, "version": version })), &left, NOW);
+        assert_eq!(
+            (plan.steps.is_empty(), plan.status.says.contains("version: \"8.4\"")),
+            (refused, refused),
+            "{engine} {version}"
+        );
+    }
+}
+
+#[test]
+fn settings_of_peoples_own_do_not_take_the_durability_away() {
+    let pod = json!({ "metadata": { "annotations": { "regent.dev/settings": r#"{"lease_ms":9000}"# } } });
+    let strict = database(json!({ "engine": "mysql", "durability": "strict", "pod": pod }));
+    let Some(Step::Apply(set)) = plan(&strict, &Seen::default(), NOW).steps.pop() else { panic!("no StatefulSet") };
+    let settings = set.body["spec"]["template"]["metadata"]["annotations"]["regent.dev/settings"].as_str().unwrap();
+    assert_eq!(serde_json::from_str::<serde_json::Value>(settings).unwrap(), json!({ "durability": "strict", "lease_ms": 9000 }));
+}
+
+#[test]
+fn a_restore_that_a_refused_database_was_made_with_never_counts() {
+    let mut database = database(json!({ "engine": "postgres" }));
+    database.metadata.annotations = Some([(restore::RESTORE.to_owned(), "latest".to_owned())].into());
+    database.status = Some(plan(&database, &Seen { taken: vec!["StatefulSet shop".to_owned()], ..Seen::default() }, NOW).status);
+    assert!(!plan(&database, &healthy(&database), NOW).steps.iter().any(Step::counts_once));
+}
+
+#[test]
+fn most_members_on_one_node_are_told() {
+    let database = database(json!({ "engine": "postgres" }));
+    let says = |nodes: [&str; 3]| {
+        plan(&database, &Seen { nodes: nodes.map(str::to_owned).into(), ..healthy(&database) }, NOW).status.says
+    };
+    assert_eq!(says(["a", "b", "c"]), "");
+    assert!(says(["a", "b", "b"]).starts_with("2 of 3 members are on the node b"));
 }

@@ -18,7 +18,7 @@ pub const RESTORE: &str = "regent.dev/restore";
 const AGAIN: &str = "refused: it was asked for before, and each wish counts once: write /2 behind it if it is meant";
 const UNHEARD: &str = "restores nothing, and whether it has heard of this wish is not known: write /2 behind it to ask again, or say none to forget it";
 const REPLACED: &str = "was asked for another restore meanwhile, and how this one has ended is not known";
-/// So many instants are remembered.
+/// So many wishes are remembered.
 const EARLIER: usize = 50;
 
 /// What a member says of restores.
@@ -66,7 +66,10 @@ pub(super) fn step(database: &Database, seen: &Seen) -> (Vec<Step>, Option<Broug
     let begun = known.as_ref().filter(|known| !known.over);
     match (to == Some(RestoreWish::Undo), at_it, begun) {
         // That one is followed on.
-        (false, Some(pod), _) => return (Vec::new(), noted(pod, "refused: a restore is under way, which undo gives up", false)),
+        (false, Some(pod), _) => {
+            let says = format!("refused: a restore is under way, which {} gives up", next(database, "undo"));
+            return (Vec::new(), noted(pod, &says, false));
+        }
         // Without it, undo would mean the restore before, and two members might restore at a time.
         (undo, None, Some(begun)) if undo || (to.is_some() && !seen.restores.contains_key(&begun.by)) => {
             let says =
@@ -102,11 +105,22 @@ pub(super) fn step(database: &Database, seen: &Seen) -> (Vec<Step>, Option<Broug
 /// What was asked for before the next wish, the newest at the end.
 fn earlier(known: &BroughtBack) -> Vec<String> {
     let mut earlier = known.earlier.clone();
-    let brings = |text: &str| wish(text).is_some_and(|wish| !matches!(wish, RestoreWish::Undo | RestoreWish::Done));
-    if brings(&known.asked) && !earlier.contains(&known.asked) {
+    // `done` above all: out of an old manifest it would remove what a later restore has kept.
+    if wish(&known.asked).is_some() && !earlier.contains(&known.asked) {
         earlier.push(known.asked.clone());
     }
     earlier.split_off(earlier.len().saturating_sub(EARLIER))
+}
+
+/// The annotation with `word` (`done`, `undo`) in a form that has not counted yet.
+pub(super) fn next(database: &Database, word: &str) -> String {
+    unused(database.status.as_ref().and_then(|status| status.restore.as_ref()), word)
+}
+
+fn unused(known: Option<&BroughtBack>, word: &str) -> String {
+    let said = known.map(earlier).unwrap_or_default();
+    let forms = std::iter::once(word.to_owned()).chain((2..=EARLIER + 1).map(|number| format!("{word}/{number}")));
+    format!("{RESTORE}={}", forms.into_iter().find(|form| !said.contains(form)).unwrap_or_default())
 }
 
 fn asked(database: &Database) -> Option<&str> {
@@ -165,8 +179,11 @@ fn follow(known: BroughtBack, told: &BTreeMap<String, Told>) -> BroughtBack {
     let says = match (status.over, status.error.as_str()) {
         (false, _) => format!("{}: {}", known.by, status.doing),
         (true, "") => format!(
-            "the database has {}: look at it. {RESTORE}=done removes what {} keeps of the time before, {RESTORE}=undo brings it back",
-            status.wish, known.by
+            "the database has {}: look at it. {} removes what {} keeps of the time before, {} brings it back",
+            status.wish,
+            unused(Some(&known), "done"),
+            known.by,
+            unused(Some(&known), "undo")
         ),
         (true, error) if wish(&known.asked) == Some(RestoreWish::Undo) => error.to_owned(),
         (true, error) => format!("it has failed, and the database has the data that it had: {error}"),
@@ -239,6 +256,13 @@ mod tests {
         let (steps, again) = ask(&mut database, &seen, at);
         assert!(steps.is_empty() && again.over && again.says.starts_with("refused"), "an old manifest: {again:?}");
         assert_eq!(ask(&mut database, &seen, &format!("{at}/2")).0, [("shop-2".to_owned(), RestoreWish::At(at.to_owned()))]);
+        database.status =
+            Some(DatabaseStatus { restore: Some(ask(&mut database, &seen, "latest").1), ..DatabaseStatus::default() });
+        assert!(ask(&mut database, &seen, "done").0.is_empty(), "the word of an earlier restore ends no later one");
+        assert_eq!([next(&database, "done"), next(&database, "undo")], ["regent.dev/restore=done/2", "regent.dev/restore=undo"]);
+        assert_eq!(ask(&mut database, &seen, "done/2").0, [("shop-2".to_owned(), RestoreWish::Done)]);
+        seen.restores.get_mut("shop-2").unwrap().status = Some(Told::never());
+        database.status = Some(DatabaseStatus::default());
         seen.view.as_mut().unwrap().kept_by = Some(2);
         assert_eq!(ask(&mut database, &seen, "undo").0, [("shop-1".to_owned(), RestoreWish::Undo)]);
     }

@@ -8,6 +8,8 @@ use super::state::Seen;
 use super::window::Window;
 use super::{major, scale, template, upgrade};
 
+/// Annotation: pods are replaced although others lack their data, for the generation of the object that it names.
+pub(super) const ANYWAY: &str = "regent.dev/replace-anyway";
 /// Nobody has served for so long, s: there is nothing that replacing more pods could stop.
 const DOWN: i64 = 60;
 
@@ -40,13 +42,36 @@ pub(super) fn former(database: &Database, seen: &Seen) -> Finding {
         );
         return Err(("HistoryFound", words));
     }
-    if database.spec.version.is_none() {
-        let words = format!(
-            "volumes of an earlier database {name} exist, and a newer server would change them for good: say its `version`"
+    let noted = seen.claims.iter().min_by_key(|claim| claim.number).and_then(|claim| claim.data.split_once(' '));
+    let is_meant = |version: &String| {
+        noted.is_none_or(|(engine, has)| engine == database.spec.engine.as_str() && series(database, version) == has)
+    };
+    if !database.spec.version.as_ref().is_some_and(is_meant) {
+        let remedy = noted.map_or_else(
+            || "say its `version`".to_owned(),
+            |(engine, has)| format!("say `engine: {engine}` and `version: \"{has}\"`, and upgrade afterwards"),
         );
+        let words =
+            format!("volumes of an earlier database {name} exist, and a newer server would change them for good: {remedy}");
         return Err(("HistoryFound", words));
     }
     Ok(())
+}
+
+/// Volumes outlive the object, so what they hold is written on them.
+pub(super) fn marks(database: &Database, seen: &Seen) -> Vec<Step> {
+    let has = data_version(database, seen).filter(|has| !has.is_empty() && seen.set.is_some());
+    let Some(data) = has.map(|has| format!("{} {}", database.spec.engine.as_str(), series(database, &has))) else {
+        return Vec::new();
+    };
+    let others = seen.claims.iter().filter(|claim| claim.has > 0 && claim.number < database.spec.members && claim.data != data);
+    others.map(|claim| Step::Mark { claim: claim.name.clone(), data: data.clone() }).collect()
+}
+
+/// `8.4` of `8.4.2`; PostgreSQL: `17`.
+fn series(database: &Database, version: &str) -> String {
+    let parts = if database.spec.engine == Engine::Postgres { 1 } else { 2 };
+    numbers(version).iter().take(parts).map(u32::to_string).collect::<Vec<_>>().join(".")
 }
 
 /// Which version the servers get, and on what way.
@@ -152,18 +177,56 @@ pub(super) fn partition(database: &Database, seen: &Seen, made_of: &str, now: &s
         return last + 1;
     }
     if begins {
-        return last;
+        return last + i32::from(!missing_beside(database, seen, last).is_empty());
     }
     if (0..=last).all(|number| seen.renewed.contains(&number)) {
         return 0;
     }
-    let has_copy = |number: i32| {
-        let pod = format!("{}-{number}", name(database));
-        seen.view.as_ref().is_some_and(|view| copies_of(view).any(|copy| copy == pod))
-    };
-    let next = (0..=last).rev().find(|number| !seen.renewed.contains(number) || !has_copy(*number)).unwrap_or(0);
+    let next = next_pod(database, seen) + i32::from(held_up(database, seen).is_some());
     // Not up again between two series: a pod that is made anew just then would get a server that cannot read its data.
     if is_between(database, seen) { next.min(set.partition) } else { next }
+}
+
+/// The highest pod that is not yet as it shall be, with all data.
+fn next_pod(database: &Database, seen: &Seen) -> i32 {
+    let is_done = |number: &i32| seen.renewed.contains(number) && has_copy(database, seen, *number);
+    (0..scale::pods(database, seen)).rev().find(|number| !is_done(number)).unwrap_or(0)
+}
+
+fn has_copy(database: &Database, seen: &Seen, number: i32) -> bool {
+    let pod = format!("{}-{number}", name(database));
+    seen.view.as_ref().is_some_and(|view| copies_of(view).any(|copy| copy == pod))
+}
+
+/// The other pods that are not seen to have data, where the end of pod `number` would stop writes. No budget binds a StatefulSet.
+fn missing_beside(database: &Database, seen: &Seen, number: i32) -> Vec<String> {
+    let pods = scale::pods(database, seen);
+    let missing = (0..pods).filter(|other| *other != number && !has_copy(database, seen, *other));
+    let missing: Vec<String> = missing.map(|other| format!("{}-{other}", name(database))).collect();
+    let spare = usize::try_from((pods - 1) / 2 - 1).unwrap_or(0);
+    let said = database.metadata.annotations.as_ref().and_then(|all| all.get(ANYWAY));
+    let anyway = said.and_then(|word| word.parse().ok()).is_some_and(|word: i64| Some(word) == database.metadata.generation);
+    if serves(seen) && missing.len() > spare && !anyway { missing } else { Vec::new() }
+}
+
+/// That no agent answers may be the controller's own trouble.
+fn serves(seen: &Seen) -> bool {
+    seen.view.as_ref().map_or(seen.has_primary, |view| server(view).is_some())
+}
+
+/// Why the next pod is not replaced though it is its turn. One that Kubernetes was given it may be ending already.
+pub(super) fn held_up(database: &Database, seen: &Seen) -> Option<String> {
+    let (next, name) = (next_pod(database, seen), name(database));
+    let missing = missing_beside(database, seen, next);
+    let waits = seen.set.as_ref().is_some_and(|set| set.partition > next) && !seen.renewed.contains(&next) && !missing.is_empty();
+    waits.then(|| {
+        format!(
+            "{name}-{next} is replaced when {} has all data again; a pod that an earlier change has broken comes back as it was when it is deleted. \
+             Where only this change can mend it, and writes may stop for that: kubectl annotate database {name} --overwrite {ANYWAY}={}",
+            missing.join(", "),
+            database.metadata.generation.unwrap_or(0)
+        )
+    })
 }
 
 /// Before pods from number `partition` on become what `made_of` says: a primary among them goes to the first pod, which is replaced last.
@@ -198,7 +261,7 @@ fn is_down(database: &Database, seen: &Seen, now: &str) -> bool {
     let since = since.and_then(|condition| condition.last_transition_time.parse::<Timestamp>().ok());
     let now = now.parse::<Timestamp>().ok();
     let long = since.zip(now).is_some_and(|(since, now)| now.as_second() - since.as_second() >= DOWN);
-    long && seen.view.as_ref().and_then(server).is_none()
+    long && !serves(seen)
 }
 
 // === impl Course ===

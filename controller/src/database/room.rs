@@ -86,7 +86,7 @@ mod tests {
     fn seen(size: u64, free_percent: u64) -> Seen {
         let volume = VolumeView { size_bytes: size * GIB, free_bytes: size * GIB * free_percent / 100 };
         let member = Member { name: "shop-0".to_owned(), volume: Some(volume), ..Member::default() };
-        let claim = Claim { name: "data-shop-0".to_owned(), number: 0, wanted: size * GIB, has: size * GIB };
+        let claim = Claim { name: "data-shop-0".to_owned(), number: 0, wanted: size * GIB, has: size * GIB, ..Claim::default() };
         Seen { view: Some(View { members: vec![member], ..View::default() }), claims: vec![claim], ..Seen::default() }
     }
 

@@ -17,6 +17,8 @@ use super::{restore, snapshots};
 use crate::cluster::members::View;
 use crate::inject::bytes;
 
+/// Annotation of a claim: engine and series of the data on it, `mysql 8.4`.
+pub const DATA: &str = "regent.dev/data";
 /// In an event: a quota leaves no room for a pod or a volume.
 pub const QUOTA: &str = "exceeded quota";
 /// Kubernetes tries again after 17 minutes at the latest, and says it again.
@@ -61,6 +63,10 @@ pub struct Seen {
     pub lacks: bool,
     /// Numbers of the pods that are as the StatefulSet says now.
     pub renewed: BTreeSet<i32>,
+    /// Whether a pod that is ready says that it has the primary.
+    pub has_primary: bool,
+    /// The node of each pod that has one.
+    pub nodes: Vec<String>,
 }
 
 /// The StatefulSet.
@@ -105,6 +111,8 @@ pub struct Claim {
     pub wanted: u64,
     /// What it has, bytes.
     pub has: u64,
+    /// As [`DATA`] says; empty: nothing.
+    pub data: String,
 }
 
 // === impl Set ===
@@ -170,6 +178,7 @@ impl Claim {
             number,
             wanted: bytes(&requested(claim)).unwrap_or(0),
             has: capacity.and_then(|has| bytes(&has.0)).unwrap_or(0),
+            data: claim.annotations().get(DATA).cloned().unwrap_or_default(),
         })
     }
 }
@@ -184,6 +193,16 @@ fn requested(claim: &PersistentVolumeClaim) -> String {
 pub fn renewed(pods: &[Pod], revision: &str) -> BTreeSet<i32> {
     let newest = pods.iter().filter(|pod| pod.labels().get("controller-revision-hash").is_some_and(|found| found == revision));
     newest.filter_map(|pod| pod.name_any().rsplit_once('-')?.1.parse().ok()).collect()
+}
+
+/// Whether one of them is ready, and its agent has labelled it as the primary's.
+#[must_use]
+pub fn has_primary(pods: &[Pod]) -> bool {
+    let is_ready = |pod: &Pod| {
+        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    };
+    pods.iter().any(|pod| is_ready(pod) && pod.labels().get(crate::names::ROLE).is_some_and(|role| role == "primary"))
 }
 
 /// The first reason why a pod does not run.
@@ -210,8 +229,10 @@ pub fn trouble(pods: &[Pod]) -> Option<String> {
             || {
                 stuck
                     .map(|(container, waiting)| {
+                        let lacks_image = waiting.reason.as_deref().is_some_and(|reason| reason.contains("Image"));
+                        let remedy = if lacks_image { ": correct `version` or `image`, or let the node pull it" } else { "" };
                         format!(
-                            "pod {name}, container {}: {}",
+                            "pod {name}, container {}: {}{remedy}",
                             container.name,
                             words(waiting.reason.as_ref(), waiting.message.as_ref())
                         )
@@ -263,6 +284,6 @@ mod tests {
         };
         assert_eq!(trouble(&[pod("ContainerCreating")]), None);
         let says = trouble(&[pod("PodInitializing"), pod("ErrImagePull")]).unwrap();
-        assert_eq!(says, "pod shop-0, container database: ErrImagePull: no such image");
+        assert!(says.starts_with("pod shop-0, container database: ErrImagePull: no such image: correct `version`"), "{says}");
     }
 }

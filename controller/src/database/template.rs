@@ -4,13 +4,15 @@
 use serde_json::{Map, Value, json};
 
 use super::connection::{Account, print};
-use super::kind::{Database, DatabaseSpec, Engine};
+use super::kind::{Database, DatabaseSpec, Durability, Engine};
 use super::origin::Place;
 use super::tune::{Had, Tuned};
 use crate::cluster::objects::{Kind, Object};
 use crate::inject::PREFER_OWN;
 use crate::names;
 
+/// Annotation: the settings of the cluster, as JSON.
+const SETTINGS: &str = "regent.dev/settings";
 /// Who made an object that belongs to a [`Database`].
 pub const MAKER: &str = "regent-databases";
 /// Annotation: prints of all objects, and of the pods alone. They are written only when one of them would be another.
@@ -144,6 +146,7 @@ fn set(name: &str, database: &Database, shape: &Shape) -> Value {
     let mut template = template(name, database, shape);
     if let Some(own) = &spec.pod {
         json_patch::merge(&mut template, own);
+        keep_durability(&mut template, spec);
     }
     json!({
         "replicas": if spec.running { shape.members } else { 0 },
@@ -157,6 +160,19 @@ fn set(name: &str, database: &Database, shape: &Shape) -> Value {
         "template": template,
         "volumeClaimTemplates": [{ "metadata": { "name": "data", "labels": selector(name)["matchLabels"] }, "spec": claim }],
     })
+}
+
+/// People's own settings of the cluster replace the whole annotation.
+fn keep_durability(template: &mut Value, spec: &DatabaseSpec) {
+    let annotations = template.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
+    let Some(annotations) = annotations.filter(|_| spec.durability != Durability::default()) else { return };
+    let text = annotations.get(SETTINGS).and_then(Value::as_str).unwrap_or("{}");
+    // What cannot be read is refused by the webhook.
+    let Ok(mut settings) = serde_json::from_str::<Map<String, Value>>(text) else { return };
+    let wanted = json!(spec.durability.as_str());
+    if settings.insert("durability".to_owned(), wanted.clone()) != Some(wanted) {
+        annotations.insert(SETTINGS.to_owned(), json!(Value::Object(settings).to_string()));
+    }
 }
 
 fn template(name: &str, database: &Database, shape: &Shape) -> Value {

@@ -26,7 +26,7 @@ const LINES: [Line; 15] = [
     (ONE, "delete", "End it, once `protected` is false. Volumes and backups stay.", None, 202, "Message"),
     ("/connection", "get", "How applications connect: needs the right to read Secrets.", None, 200, "Connection"),
     ("/backups", "get", "Its backups, and the instants to which it can be brought.", None, 200, "MadeBackups"),
-    ("/backups", "post", "Make a backup now.", Some("Name"), 201, "MadeBackup"),
+    ("/backups", "post", "Make a backup now; with `method: snapshot` a snapshot of a volume.", Some("Name"), 201, "MadeBackup"),
     ("/restore", "post", "Make a new database as this one was.", Some("Restore"), 201, "Database"),
     (
         "/passwords",
@@ -150,7 +150,7 @@ fn schemas() -> Map<String, Value> {
             "MadeBackups",
             json!({ "type": "object", "properties": { "recovery": reference("Recovery"), "items": list("MadeBackup") } }),
         ),
-        ("Name", json!({ "type": "object", "properties": { "name": text() } })),
+        ("Name", json!({ "type": "object", "properties": { "name": text(), "method": text(), "snapshotClass": text() } })),
         (
             "Connection",
             json!({ "type": "object", "additionalProperties": text(), "properties": {

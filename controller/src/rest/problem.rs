@@ -68,20 +68,25 @@ impl From<ApiError> for Problem {
             tracing::warn!(%error, "the API server cannot be asked");
             return Self::new(status, "the API server does not answer", "look whether it was done, and ask again");
         };
-        let remedy = match code {
-            401 => "the token is wrong or has ended: get another one",
-            403 => "ask for the role regent-edit in this namespace, or regent-view for reading",
-            404 => "GET /api/v1/databases lists what there is",
-            409 => "somebody has changed it meanwhile: read it again",
-            429 | 500.. => "ask again in a few seconds",
-            _ => "correct it: `kubectl explain database.spec` and GET /openapi.json tell what each field takes",
-        };
         let words = match &error {
             ApiError::Kube { source, .. } => match &**source {
                 kube::Error::Api(status) => status.message.clone(),
                 other => other.to_string(),
             },
             ApiError::Timeout(_) => error.to_string(),
+        };
+        let remedy = match code {
+            401 => "the token is wrong or has ended: get another one",
+            403 if words.contains("exceeded quota") => "ask for a larger quota, or delete what is not needed",
+            403 if words.contains("resource \"secrets\"") => "ask for the role regent-admin in this namespace",
+            403 if words.contains(" cannot ") && words.contains(" resource ") => {
+                "ask for the role regent-edit in this namespace, or regent-view for reading"
+            }
+            403 => "a rule of this cluster forbids it, whoever asks: its words say what to change",
+            404 => "GET /api/v1/databases lists what there is",
+            409 => "somebody has changed it meanwhile: read it again",
+            429 | 500.. => "ask again in a few seconds",
+            _ => "correct it: `kubectl explain database.spec` and GET /openapi.json tell what each field takes",
         };
         Self::new(StatusCode::from_u16(code).unwrap_or(StatusCode::BAD_GATEWAY), &words, remedy)
     }

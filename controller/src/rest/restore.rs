@@ -26,9 +26,8 @@ pub(super) async fn restore(upstream: &Upstream, old: &Place, mut body: Map<Stri
     let mut spec = fields(&found, old, &new, at)?;
     let mut keys = Vec::new();
     if new.namespace != old.namespace {
-        let query = Map::from_iter([("namespace".to_owned(), json!(old.namespace))]);
         // Who may not see them can say the version himself.
-        let backups = upstream.list(Kind::Backup, &query).await.map(|mut all| all["items"].take()).unwrap_or_default();
+        let backups = upstream.all(Kind::Backup, &old.namespace).await.map(Value::Array).unwrap_or_default();
         date_back(&mut spec, &old.name, &serde_json::from_value::<Vec<Backup>>(backups).unwrap_or_default(), at);
         // The keys of the store go along, read and written as the caller.
         for field in ["secret", "keySecret"] {

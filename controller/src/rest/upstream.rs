@@ -13,6 +13,8 @@ use crate::client::{ApiError, call};
 
 /// Databases in one answer, where nobody says how many.
 const LIMIT: u32 = 500;
+/// Most pages that are put together.
+const PAGES: u32 = 20;
 /// A watch ends after this, seconds, and the client comes again: rights that were taken away count then.
 const WATCH_SECONDS: u32 = 280;
 
@@ -79,6 +81,21 @@ impl Upstream {
         };
         let more = text(query, "continue").map(|more| format!("&continue={}", encoded(more))).unwrap_or_default();
         self.ask(Method::GET, format!("{}?limit={limit}{more}", scope(kind, query)?), None).await
+    }
+
+    /// All of a namespace, page by page.
+    pub(super) async fn all(&self, kind: Kind, namespace: &str) -> Result<Vec<Value>, Problem> {
+        let (mut query, mut all) = (Map::from_iter([("namespace".to_owned(), json!(namespace))]), Vec::new());
+        for _ in 0..PAGES {
+            let mut page = self.list(kind, &query).await?;
+            all.extend(page["items"].as_array_mut().map(std::mem::take).unwrap_or_default());
+            match page["metadata"]["continue"].as_str().filter(|more| !more.is_empty()) {
+                Some(more) => query.insert("continue".to_owned(), json!(more)),
+                None => return Ok(all),
+            };
+        }
+        let words = format!("{namespace} has more than {} objects of kind {}", PAGES * LIMIT, kind.as_str());
+        Err(Problem::new(StatusCode::INSUFFICIENT_STORAGE, &words, "ask Kubernetes itself: kubectl get backups"))
     }
 
     /// `body` is all but kind and name. Fields that the kind does not have are refused.

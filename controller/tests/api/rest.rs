@@ -126,6 +126,11 @@ async fn whoever_may_edit_databases_makes_them_by_http_and_nobody_else() {
     assert_eq!(me.ask("POST", &format!("{one}/backups"), json!({ "name": "now" })).await.0, 201);
     let (_, backups) = me.ask("GET", &format!("{one}/backups"), "").await;
     assert_eq!(backups["items"][0]["name"], "now");
+    let snapshot = json!({ "name": "now", "method": "snapshot" });
+    assert_eq!(me.ask("POST", &format!("{one}/backups"), snapshot).await.0, 409, "a copy is no snapshot");
+    for below in ["backups", "switchover"] {
+        assert_eq!(me.ask("POST", &format!("{one}/{below}"), json!({ "too": "shop-1" })).await.0, 400, "{below}");
+    }
     assert_eq!(me.ask("POST", &format!("{one}/restore"), json!({ "name": "copy" })).await.0, 409, "it has no backups");
 
     let mut events = me.begin("GET", &format!("/api/v1/events?namespace={space}"), String::new()).await;
