@@ -272,6 +272,14 @@ pub trait Engine: Send + Sync {
     /// As [`Engine::status`]. [`Fault::TooManyConnections`] is no fault of the server's health.
     async fn probe_connect(&self, deadline: Duration) -> Result<(), EngineError>;
 
+    /// The same as far as it is cheap: the server takes a new connection, and answers. Where a login costs little, it is one.
+    ///
+    /// # Errors
+    /// As [`Engine::probe_connect`].
+    async fn knock(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.probe_connect(deadline).await
+    }
+
     /// A small durable write that waits for no replica and leaves no trace in the history. Only on a writable server.
     ///
     /// # Errors

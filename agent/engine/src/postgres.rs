@@ -348,6 +348,11 @@ impl Engine for Postgres {
         target.connect(Call::new("open a connection", deadline)).await?.run("SELECT 1").await
     }
 
+    /// A login hashes its password 4096 times, which is a quarter of all that an idle agent does.
+    async fn knock(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.status.target().clone().by_tcp().knock(Call::new("open a connection", deadline)).await
+    }
+
     async fn probe_write(&self, deadline: Duration) -> Result<(), EngineError> {
         self.probe_write_now(Call::new("write a probe", deadline)).await
     }

@@ -293,10 +293,12 @@ async fn faults_are_told_apart() {
     let denied = Postgres::new(wrong).expect("a configuration").status(LONG).await.expect_err("denied");
     assert_eq!(denied.fault, Fault::Denied, "{denied}");
     primary.host.stand_still();
+    assert_eq!(primary.engine.knock(Duration::from_millis(300)).await.expect_err("a hang").fault, Fault::Timeout);
     let hang = primary.engine.probe_connect(Duration::from_millis(300)).await.expect_err("a hang");
     assert_eq!(hang.fault, Fault::Timeout, "{hang}");
     primary.host.go_on();
     primary.engine.probe_connect(LONG).await.expect("it goes on");
+    primary.engine.knock(LONG).await.expect("it answers");
     let twice = {
         primary.stop().await;
         primary.engine.initialise(&primary.host, &[MemberId(1)]).await.expect_err("in use")

@@ -3,7 +3,7 @@
 //! | probe | period | deadline | what it shows |
 //! | --- | --- | --- | --- |
 //! | status, on a kept connection | 200 ms | a third of the health budget | the server answers; position, stream |
-//! | a new connection | 1 s | the same | clients get in |
+//! | a new connection; each fifth, and each after a failure, logs in | 1 s | the same | clients get in |
 //! | a small durable write, on a primary | 1 s | the same | the disk works; waits for no replica |
 //! | a small durable write by the supervisor | 1 s | the same | the data volume has room and works, on replicas too |
 //! | attached replicas, on a primary | 200 ms, 25 ms after a promotion | the same | the sync set |
@@ -31,6 +31,8 @@ use crate::conditions::Source;
 
 const STATUS_PERIOD: Duration = Duration::from_millis(200);
 const SLOW_PERIOD: Duration = Duration::from_secs(1);
+/// So many new connections between two that log in.
+const KNOCKS: u32 = 4;
 /// Between two looks at what a person should change some day, and the longest one.
 const REVIEW_PERIOD: Duration = Duration::from_secs(30);
 const REVIEW: Duration = Duration::from_secs(5);
@@ -118,7 +120,7 @@ impl Prober {
             ProbeKind::Write => shared.serving.load(Ordering::Relaxed),
             _ => shared.server_up.load(Ordering::Relaxed),
         };
-        let mut period = SLOW_PERIOD;
+        let (mut period, mut knocks) = (SLOW_PERIOD, 0_u32);
         loop {
             beat::rest(std::mem::replace(&mut period, SLOW_PERIOD)).await;
             if !wanted(&self.shared) {
@@ -133,8 +135,10 @@ impl Prober {
                     Ok(()) => self.shared.conditions.disk().map_or(Ok(()), Err),
                     failed => failed,
                 },
+                _ if knocks > 0 => self.engine.knock(self.deadline()).await,
                 _ => self.engine.probe_connect(self.deadline()).await,
             };
+            knocks = if result.is_ok() { knocks.checked_sub(1).unwrap_or(KNOCKS) } else { 0 };
             self.tell(kind.as_str(), begun, result.as_ref().err()).await;
             if generation == self.shared.generation.load(Ordering::Relaxed) {
                 let error = result.err().filter(|error| self.is_illness(kind, error)).map(|error| error.to_string());

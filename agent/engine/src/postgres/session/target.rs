@@ -206,6 +206,17 @@ impl Target {
         }
     }
 
+    /// Returns when a new process of the server asks for the password, which it does not get: it ends without a word in its log. Whatever
+    /// else it says is heard by a login.
+    pub(in crate::postgres) async fn knock(&self, call: Call) -> Result<(), EngineError> {
+        let asked = async { is_asked_for_password(TcpStream::connect((self.host.as_str(), self.port)).await?, self).await };
+        match timeout_at(call.until, asked).await {
+            Ok(Ok(true)) => Ok(()),
+            Ok(_) => self.connect(call).await.map(drop),
+            Err(_) => Err(call.error(Fault::Timeout, "the server answers no new connection")),
+        }
+    }
+
     /// Returns when the postmaster has acted on every signal that it was sent before this call: it forks nobody for a new
     /// connection before that, and the child answers a request for TLS without any authentication.
     pub(in crate::postgres) async fn barrier(&self, call: &Call) -> Result<(), EngineError> {
@@ -221,6 +232,15 @@ impl Target {
             Ok(Ok(())) => Ok(()),
         }
     }
+}
+
+async fn is_asked_for_password(mut stream: TcpStream, target: &Target) -> std::io::Result<bool> {
+    let startup = format!("\0\x03\0\0user\0{}\0database\0{}\0\0", target.user, target.database);
+    let length = u32::try_from(startup.len() + 4).map_err(std::io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes(), startup.as_bytes()].concat()).await?;
+    // All of it: what stays unread makes the end a reset, which is logged.
+    let mut answer = [0; 256];
+    Ok(stream.read(&mut answer).await? > 0 && answer[0] == b'R')
 }
 
 async fn ask_for_tls(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<()> {
