@@ -64,6 +64,10 @@ load: build ## put ENGINE under its own benchmark: plain replication, Regent, ro
 	@chaos/prepare.sh benches/packages.txt
 	@target/release/regent-bench load --engine $(ENGINE) $(if $(REPORT),--report $(REPORT)) $(ARGS)
 
+.PHONY: sessions
+sessions: build ## memory of agents of ENGINE with many sessions, members and switchovers (root; ARGS='--help' lists what can be chosen)
+	@target/release/regent-bench sessions --engine $(ENGINE) --profile $(PROFILE) $(if $(REPORT),--report $(REPORT)) $(ARGS)
+
 upgrade: build ## start a cluster of ENGINE with the programs of the commit FROM, or with servers of the version SERVERS, and upgrade it while clients write
 	@$(CHAOS) upgrade $(if $(SERVERS),--from-server $(SERVERS),--from $(FROM)) --engine $(ENGINE) --profile slow $(ARGS)
 
@@ -131,6 +135,10 @@ kube-objects: database-demo
 
 database-days: ## bad days of a Database of ENGINE: no image, a full quota, deleted while being made, a node lost in a roll-out (root)
 	@chaos/kube/test-days.sh --engine $(ENGINE) $(ARGS)
+
+.PHONY: database-growth
+database-growth: ## a Database of ENGINE under a writer: volumes grow by themselves, new passwords, another series; the longest gap of each (root)
+	@chaos/kube/test-growth.sh --engine $(ENGINE) $(ARGS)
 
 database-changes: FAULTS = change-settings,change-resources,new-version,window,grow,more-members,sleep,kill-server
 database-changes: ROUNDS = 1

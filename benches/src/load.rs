@@ -11,6 +11,7 @@
 
 mod balancer;
 mod figures;
+mod marks;
 mod memory;
 mod output;
 mod sides;
@@ -34,7 +35,7 @@ const ATTEMPTS: u32 = 3;
 /// Before the first measured run of a kind each side runs for so long: caches are warm, files have grown.
 const WARM_UP: u32 = 2;
 /// Between two runs: what the last one left to write is not the next one's.
-const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_millis(200);
 
 /// Puts a cluster under the engine's own benchmark, pair by pair with plain replication, and the router with HAProxy.
 #[derive(Clone, Debug, clap::Args)]
@@ -113,6 +114,7 @@ async fn play(options: &LoadOptions, figures: &mut Figures, stage: &Stage, tool:
     for work in &options.work {
         for side in stage.sides().await? {
             tool.run(&side, *work, 8, WARM_UP).await.with_context(|| format!("warm {} up", side.name))?;
+            stage.marks(&side).await?.catch_up().await?;
         }
         for clients in &options.clients {
             let mut cell = Cell::new(*work, *clients);
@@ -163,9 +165,12 @@ async fn try_round(
     let epoch = stage.epoch().await?;
     let mut runs = Vec::new();
     for side in &sides {
+        let mut marks = stage.marks(side).await?;
         sleep(PAUSE).await;
         let run = tool.run(side, work, clients, options.seconds).await;
-        runs.push((side.name, run.with_context(|| format!("{} of {clients} clients on {}", work.name(), side.name))?));
+        let run = run.with_context(|| format!("{} of {clients} clients on {}", work.name(), side.name))?;
+        let behind = if work == Work::Reads { Duration::ZERO } else { marks.catch_up().await? };
+        runs.push((side.name, run.applied(options.seconds, behind)));
     }
     let after = stage.epoch().await?;
     ensure!(after == epoch, "the primary changed under load: {epoch} became {after}");

@@ -16,6 +16,8 @@ use super::{Disks, LoadOptions};
 pub(super) struct Run {
     /// Transactions a second.
     pub(super) tps: f64,
+    /// The same until both replicas had applied them: what the three servers can keep up.
+    pub(super) applied_tps: f64,
     /// Mean time of one, ms.
     pub(super) mean_ms: f64,
     /// 95 of 100 took no longer, ms; sysbench only.
@@ -42,6 +44,8 @@ pub(super) struct Cell {
     runs: BTreeMap<&'static str, Vec<Run>>,
     /// Transactions a second with Regent to those of plain replication.
     regent_to_plain: Ratio,
+    /// The same of those that replicas have applied.
+    applied_to_plain: Ratio,
     /// The same through the router to those through HAProxy.
     router_to_haproxy: Ratio,
 }
@@ -57,6 +61,16 @@ pub(super) struct Figures {
     /// Why not all was measured; empty if all was.
     pub(super) missing: String,
     pub(super) conditions: Conditions,
+}
+
+// === impl Run ===
+
+impl Run {
+    /// Of a run of so many seconds after which replicas had to apply for `behind`.
+    pub(super) fn applied(self, seconds: u32, behind: std::time::Duration) -> Self {
+        let seconds = f64::from(seconds);
+        Self { applied_tps: self.tps * seconds / (seconds + behind.as_secs_f64()), ..self }
+    }
 }
 
 // === impl Ratio ===
@@ -89,8 +103,8 @@ fn median(sorted: &[f64]) -> f64 {
 
 impl Cell {
     pub(super) fn new(work: Work, clients: u32) -> Self {
-        let (regent_to_plain, router_to_haproxy) = (Ratio::default(), Ratio::default());
-        Self { work: work.name(), clients, runs: BTreeMap::new(), regent_to_plain, router_to_haproxy }
+        let [regent_to_plain, applied_to_plain, router_to_haproxy] = [Ratio::default(); 3];
+        Self { work: work.name(), clients, runs: BTreeMap::new(), regent_to_plain, applied_to_plain, router_to_haproxy }
     }
 
     /// Adds a round: one run of each side.
@@ -98,12 +112,13 @@ impl Cell {
         for (side, run) in round {
             self.runs.entry(side).or_default().push(run);
         }
-        self.regent_to_plain = self.ratio(REGENT, PLAIN);
-        self.router_to_haproxy = self.ratio(ROUTER, HAPROXY);
+        self.regent_to_plain = self.ratio(REGENT, PLAIN, |run| run.tps);
+        self.applied_to_plain = self.ratio(REGENT, PLAIN, |run| run.applied_tps);
+        self.router_to_haproxy = self.ratio(ROUTER, HAPROXY, |run| run.tps);
     }
 
-    fn ratio(&self, one: &str, base: &str) -> Ratio {
-        let tps = |side: &str| self.runs.get(side).into_iter().flatten().map(|run| run.tps);
+    fn ratio(&self, one: &str, base: &str, figure: fn(&Run) -> f64) -> Ratio {
+        let tps = |side: &str| self.runs.get(side).into_iter().flatten().map(figure);
         Ratio::of(tps(one).zip(tps(base)))
     }
 
@@ -137,6 +152,7 @@ impl Cell {
             tps(PLAIN),
             tps(REGENT),
             right(self.regent_to_plain.words()),
+            right(self.applied_to_plain.words()),
             tps(HAPROXY),
             tps(ROUTER),
             right(self.router_to_haproxy.words()),
@@ -162,7 +178,8 @@ impl Figures {
     /// The table for people, and under what conditions it was made.
     pub(super) fn table(&self) -> String {
         let mut table = Table::new();
-        let header = ["", "clients", "plain", "Regent", "ratio", "HAProxy", "router", "ratio", "HAProxy, µs", "router, µs"];
+        let header =
+            ["", "clients", "plain", "Regent", "ratio", "applied", "HAProxy", "router", "ratio", "HAProxy, µs", "router, µs"];
         table.load_style(UTF8_FULL_CONDENSED).set_header(header);
         for cell in &self.results {
             table.add_row(cell.row());
@@ -171,7 +188,7 @@ impl Figures {
         let disks = if self.disks == "memory" { "a disk in memory for each member" } else { "one disk for all members" };
         let missing = if self.missing.is_empty() { String::new() } else { format!("\nNot all was measured: {}", self.missing) };
         format!(
-            "{table}\nTransactions a second and their ratios, medians of the pairs (least to largest); µs: processor time of the proxy a \
+            "{table}\nTransactions a second and their ratios, medians of the pairs (least to largest); applied: until both replicas had; µs: processor time of the proxy a \
              transaction.\n{server} · runs of {} s · {disks} · {cores} x {cpu}, Linux {kernel}, load {load_before} before · {build} \
              build{missing}",
             self.seconds

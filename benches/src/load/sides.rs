@@ -10,6 +10,7 @@ use regent_core::{EngineKind, Epoch, MemberId};
 use tokio::time::sleep;
 
 use super::balancer::Balancer;
+use super::marks::Marks;
 use super::tool::Tool;
 use crate::floor::{Servers, Setup};
 
@@ -38,6 +39,8 @@ pub(super) struct Side {
     pub(super) name: &'static str,
     /// On 127.0.0.1.
     pub(super) port: u16,
+    /// Ports of its replicas.
+    replicas: Vec<u16>,
     pub(super) account: Account,
     /// The others use this one's tables.
     pub(super) own_tables: bool,
@@ -99,30 +102,50 @@ impl Stage {
         let account = self.cluster.application().clone();
         let user = || "floor".to_owned();
         let floor = Account { user: user(), password: user(), database: self.plain.database().to_owned() };
-        let way = |name, port, proxy| Side { name, port, account: account.clone(), own_tables: name == REGENT, proxy };
+        let others = || self.cluster.databases().filter(|other| other.id != primary).map(|other| other.ports.database).collect();
+        let replicas = vec![self.plain.port(1), self.plain.port(2)];
+        let way = |name, port, proxy| Side {
+            name,
+            port,
+            replicas: others(),
+            account: account.clone(),
+            own_tables: name == REGENT,
+            proxy,
+        };
         let sides = vec![
-            Side { name: PLAIN, port: self.plain.port(0), account: floor, own_tables: true, proxy: None },
+            Side { name: PLAIN, port: self.plain.port(0), replicas, account: floor, own_tables: true, proxy: None },
             way(REGENT, member.ports.database, None),
             way(HAPROXY, self.balancer.port, Some(Proxy { pid: self.balancer.pid(), threads: "" })),
             way(ROUTER, member.ports.read_write, Some(Proxy { pid: agent, threads: "router" })),
         ];
         for side in &sides {
-            self.open(side).await?;
+            self.open(side, side.port).await?;
         }
         Ok(sides)
     }
 
     /// Waits until a way leads somewhere. MySQL remembers the account then, and takes it without encryption.
-    async fn open(&self, side: &Side) -> Result<()> {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, side.port));
+    async fn open(&self, side: &Side, port: u16) -> Result<Session> {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let Account { user, password, database } = side.account.clone();
         let targets = Targets { engine: self.engine, user, password, database, members: Vec::new(), identity: Identity::Port };
         let until = Instant::now() + OPEN;
-        while let Err(error) = Session::open(&targets, address, Duration::from_secs(5)).await {
-            ensure!(Instant::now() < until, "{} leads to no server within {OPEN:?}: {error}", side.name);
+        loop {
+            match Session::open(&targets, address, Duration::from_secs(5)).await {
+                Ok(session) => return Ok(session),
+                Err(error) => ensure!(Instant::now() < until, "{} leads to no server within {OPEN:?}: {error}", side.name),
+            }
             sleep(Duration::from_millis(100)).await;
         }
-        Ok(())
+    }
+
+    /// Sessions by which to see that the replicas of a side have caught up.
+    pub(super) async fn marks(&self, side: &Side) -> Result<Marks> {
+        let mut replicas = Vec::new();
+        for port in &side.replicas {
+            replicas.push(self.open(side, *port).await?);
+        }
+        Marks::new(self.open(side, side.port).await?, replicas).await
     }
 
     /// What the agents have said last.

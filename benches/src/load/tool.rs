@@ -127,7 +127,7 @@ impl Tool {
         ensure!(transactions > 0, "not one transaction was committed:\n{text}");
         let took = before.zip(cost()?).map(|(before, after)| after.saturating_sub(before));
         let proxy_us = took.map(|took| took.as_secs_f64() * 1e6 / transactions as f64);
-        Ok(Run { tps, mean_ms, p95_ms, proxy_us })
+        Ok(Run { tps, applied_tps: tps, mean_ms, p95_ms, proxy_us })
     }
 
     fn sysbench(&self, side: &Side, script: &str, clients: u32, limit: u32) -> Command {

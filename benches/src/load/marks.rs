@@ -1,0 +1,45 @@
+//! When replicas have applied what a run has written. Those that fall behind leave the processors to their primary, and do their work in the
+//! time of the next run.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use regent_chaos::workload::Session;
+use tokio::time::{sleep, timeout};
+
+/// For replicas to catch up.
+const APPLIES: Duration = Duration::from_secs(600);
+const COUNT: &str = "SELECT COUNT(*) FROM bench_marks";
+
+/// Sessions at the three servers of one side.
+pub(super) struct Marks {
+    primary: Session,
+    replicas: Vec<Session>,
+}
+
+// === impl Marks ===
+
+impl Marks {
+    pub(super) async fn new(mut primary: Session, replicas: Vec<Session>) -> Result<Self> {
+        let table = "CREATE TABLE IF NOT EXISTS bench_marks (number int PRIMARY KEY)".to_owned();
+        timeout(APPLIES, primary.execute(table)).await.context("make a table")??;
+        Ok(Self { primary, replicas })
+    }
+
+    /// Writes a row, and waits until all replicas show it; how long that took after its commit.
+    pub(super) async fn catch_up(&mut self) -> Result<Duration> {
+        let next = self.primary.number(COUNT, APPLIES).await? + 1;
+        timeout(APPLIES, self.primary.execute(format!("INSERT INTO bench_marks VALUES ({next})")))
+            .await
+            .context("write a mark")??;
+        let began = Instant::now();
+        for replica in &mut self.replicas {
+            // It may not have the table yet.
+            while replica.number(COUNT, APPLIES).await.ok() != Some(next) {
+                ensure!(began.elapsed() < APPLIES, "a replica has not caught up after {APPLIES:?}");
+                sleep(Duration::from_millis(10)).await;
+            }
+        }
+        Ok(began.elapsed())
+    }
+}
