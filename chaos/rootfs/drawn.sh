@@ -2,6 +2,5 @@
 # Without root the servers on PATH are used, whatever their version.
 if [ "$(id -u)" = 0 ]; then
   export REGENT_VERSIONS=${REGENT_VERSIONS:-$(chaos/rootfs/versions.sh --draw "${SEED:-$(date +%j | sed 's/^0*//')}")}
-  export REGENT_ROOTFS_SCRIPT=$PWD/chaos/rootfs/versions.sh
   printf 'servers: %s\n' "$REGENT_VERSIONS"
 fi

@@ -185,7 +185,7 @@ pub fn by_way_of(engine: EngineKind, from: Version, to: Version) -> Option<Versi
 pub fn markdown() -> String {
     let mut table = "| server | versions | Regent | |\n| --- | --- | --- | --- |\n".to_owned();
     for Row(engine, _, shown, standing, why) in &TABLE {
-        let server = if *engine == EngineKind::Mysql { "MySQL, Percona Server" } else { product(*engine) };
+        let server = product(*engine);
         let _ = writeln!(table, "| {server} | {shown} | {standing} | {why} |");
     }
     table

@@ -316,3 +316,16 @@ fn why_not(report: &Report) -> String {
 pub(super) fn words(record: &Record) -> String {
     format!("ballot {} newest {} vacated {} frozen {:?}", record.ballot, record.newest, record.vacated, record.frozen)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_is_minutes_apart_is_told_and_one_that_is_near_is_not() {
+        let said =
+            |clock_ahead_ms| warnings(MemberId(2), &Report { clock_ahead_ms, ..Report::default() }, &ClusterState::default());
+        assert_eq!(said(100), [""; 0]);
+        assert!(said(-300_000).iter().any(|words| words.contains("m2 is 300 s behind")));
+    }
+}

@@ -80,7 +80,7 @@ fn nothing_that_reads_what_others_wrote_can_be_upset() {
     let hook = take_hook();
     set_hook(Box::new(|panic| *SAID.lock().unwrap_or_else(PoisonError::into_inner) = panic.to_string()));
     for (place, target) in (0_u64..).zip(TARGETS) {
-        let seconds = each.unwrap_or_else(|| if turn == Some(place) { 10 } else { 1 });
+        let seconds = each.unwrap_or_else(|| if turn == Some(place) { 60 } else { 1 });
         let seeds = (target.seeds)();
         let inputs = (prop::sample::select(seeds), prop::collection::vec(edit(), 0..6))
             .prop_map(|(seed, edits)| edits.iter().fold(seed, apply));

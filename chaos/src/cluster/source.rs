@@ -62,6 +62,9 @@ impl Source {
     fn build(engine: EngineKind) -> Result<Self> {
         let script = match std::env::var_os("REGENT_ROOTFS_SCRIPT") {
             Some(script) => PathBuf::from(script),
+            None if std::env::var_os("REGENT_VERSIONS").is_some() => {
+                Path::new(env!("CARGO_MANIFEST_DIR")).join("rootfs/versions.sh")
+            }
             None => Path::new(env!("CARGO_MANIFEST_DIR")).join("rootfs/build.sh"),
         };
         let mut command = Command::new(&script);

@@ -83,3 +83,21 @@ async fn whatever_stands_in_postgresql_conf_regents_own_settings_and_sessions_st
     app(member.port).await.expect("an account of today");
     login(member.port, "legacy", "oldpw").await.expect("an old account");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_database_whose_indexes_were_sorted_by_another_library_is_named() {
+    let cluster = Cluster::new("pg-sorted", 1).await;
+    let member = &cluster.members[0];
+    member.freeze().await;
+    member.engine.promote(&SyncRule::none(), LONG).await.expect("promote");
+    member.engine.review(LONG).await.expect("nothing to tell");
+    let mut session = superuser(member.port).await;
+    for sql in [
+        "CREATE DATABASE moved TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'de'",
+        "UPDATE pg_database SET datcollversion = '1' WHERE datname = 'moved'",
+    ] {
+        sqlx::raw_sql(sql).execute(&mut session).await.expect(sql);
+    }
+    let found = member.engine.review(LONG).await.expect_err("its texts are sorted otherwise");
+    assert!(found.fault == regent_engine::Fault::Collation && found.detail.contains("moved"), "{found}");
+}
