@@ -186,7 +186,13 @@ automountServiceAccountToken: false
                     "default": "1",
                     "description": "Processors that each member can count on: \"2\", \"500m\".",
                     "pattern": "^([0-9]+m|[0-9]+(\\.[0-9]{1,3})?)$",
-                    "type": "string"
+                    "type": "string",
+                    "x-kubernetes-validations": [
+                      {
+                        "message": "a server needs a share of a processor: say at least cpu: 100m",
+                        "rule": "quantity(self).isGreaterThan(quantity('0'))"
+                      }
+                    ]
                   },
                   "durability": {
                     "default": "sync",
@@ -305,7 +311,7 @@ automountServiceAccountToken: false
                   "restarts": {
                     "description": "When servers may be restarted for a change: \"Sun 02:00-05:00 Europe/Berlin\", \"Sat,Sun 22:00-04:00\" (UTC). Absent: at once. What has\nbegun is finished.",
                     "nullable": true,
-                    "pattern": "^((Mon|Tue|Wed|Thu|Fri|Sat|Sun)(,(Mon|Tue|Wed|Thu|Fri|Sat|Sun))* )?[0-2][0-9]:[0-5][0-9]-[0-2][0-9]:[0-5][0-9]( [A-Za-z]+(/[-+A-Za-z0-9_]+)*)?$",
+                    "pattern": "^((Mon|Tue|Wed|Thu|Fri|Sat|Sun)(,(Mon|Tue|Wed|Thu|Fri|Sat|Sun))* )?([01][0-9]|2[0-3]):[0-5][0-9]-([01][0-9]|2[0-3]):[0-5][0-9]( [A-Za-z]+(/[-+A-Za-z0-9_]+)*)?$",
                     "type": "string"
                   },
                   "running": {
@@ -352,7 +358,13 @@ automountServiceAccountToken: false
                     "default": "10Gi",
                     "description": "Size of each member's volume. It may only grow; a size that no volume has reached can be taken back.",
                     "pattern": "^[0-9]+(Mi|Gi|Ti)$",
-                    "type": "string"
+                    "type": "string",
+                    "x-kubernetes-validations": [
+                      {
+                        "message": "no server's first data fit into less than 256Mi of storage",
+                        "rule": "quantity(self).compareTo(quantity('256Mi')) >= 0"
+                      }
+                    ]
                   },
                   "storageClass": {
                     "description": "StorageClass of the volumes. Absent: the cluster's default.",
@@ -1761,11 +1773,13 @@ spec:
         variables.kind == 'secrets' && variables.marks && object.metadata.name.endsWith('-regent') && object.type == oldObject.type &&
         object.?data.orValue({}).all(key, key == 'application' || (has(oldObject.data) && key in oldObject.data && object.data[key] == oldObject.data[key])) &&
         oldObject.?data.orValue({}).all(key, has(object.data) && key in object.data)
-    # Of its spec Kubernetes itself lets nothing else change.
+    # Of its spec Kubernetes itself lets nothing else change. One annotation says what it holds.
     - name: size
       expression: >-
         variables.kind == 'persistentvolumeclaims' && variables.marks && has(object.metadata.labels) &&
-        'regent.dev/cluster' in object.metadata.labels && object.metadata.?annotations == oldObject.metadata.?annotations
+        'regent.dev/cluster' in object.metadata.labels && [[object, oldObject], [oldObject, object]].all(pair,
+        pair[0].metadata.?annotations.orValue({}).all(key, key == 'regent.dev/data' ||
+        pair[1].metadata.?annotations[?key] == pair[0].metadata.?annotations[?key]))
     # The first member of a database that begins with a snapshot.
     - name: begins
       expression: >-

@@ -3408,7 +3408,7 @@ data:
           "uid": "${datasource}"
          },
          "expr": "max(regent_backup_made_ratio{namespace=\"$namespace\", cluster=\"$cluster\"})",
-         "legendFormat": "of the last 30 days"
+         "legendFormat": "of the days that are kept"
         }
        ],
        "fieldConfig": {
@@ -4403,6 +4403,22 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the newest base could not be tried out"
             description: It was read whole before it was stored, but did not become a primary that takes writes. regentctl backup status names it.
+            runbook: docs/backups.md#what-to-watch
+        - alert: RegentBackupGap
+          expr: max by (namespace, cluster) (regent_backup_gaps) > 0
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: there are instants of the last days to which nothing can be restored"
+            description: Log was lost before it was stored. regentctl backup list shows from when to when.
+            runbook: docs/backups.md#what-to-watch
+        - alert: RegentBackupsMissed
+          expr: min by (namespace, cluster) (regent_backup_made_ratio) < 0.99
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $value | humanizePercentage }} of the planned bases were made"
+            description: The log of regent archive on the replicas says why the others failed.
             runbook: docs/backups.md#what-to-watch
     - name: regent-servers
       rules:
