@@ -90,7 +90,7 @@ move-in-demo: build ## have a cluster of ENGINE follow an ordinary server under 
 second-site-demo: build ## have a cluster of ENGINE follow another one through its failovers, change the site, lose one, and look for every row
 	@$(CHAOS) second-site --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
 
-adopt-demo: build ## set an ordinary server of ENGINE up, adopt it, compare everything, kill the primary; ARGS='--rows 10000000' for 1 GB
+adopt-demo: build ## set an ordinary server of ENGINE up, adopt it, compare everything, kill the primary; ARGS='--rows 8000000' for 1 GB
 	@$(CHAOS) adopt --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
 
 cdc-demo: ROUNDS = 10

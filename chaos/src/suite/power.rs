@@ -53,6 +53,8 @@ pub(super) async fn only_copy(round: &mut Round<'_>) -> Result<()> {
         round.cluster.freeze(*other, Part::Server)?;
     }
     sleep(Duration::from_millis(700)).await;
+    // What it answered before its cut would count, and rightly so.
+    round.cluster.freeze(alone, Part::Agent)?;
     // Before it gives up waiting for replicas, and writes alone.
     round.cluster.stop_member(primary)?;
     cut(round, &[alone])?;
