@@ -226,7 +226,8 @@ pub(super) fn not_clean(dir: &Path, engine: EngineKind, log_index: &str) -> Opti
             (state_of(&control)? != SHUT_DOWN).then(|| "its control file does not say that it was shut down".to_owned())
         }
         EngineKind::Mysql | EngineKind::Mariadb => {
-            let mut start = [0; 32];
+            // As far as the flags of its first event.
+            let mut start = [0; 22];
             std::io::Read::read_exact(&mut fs::File::open(newest_log(dir, log_index)?).ok()?, &mut start).ok()?;
             in_use(&start).then(|| "its binary log was not closed".to_owned())
         }

@@ -200,6 +200,12 @@ fn has_copy(database: &Database, seen: &Seen, number: i32) -> bool {
 
 /// The other pods that are not seen to have data, where the end of pod `number` would stop writes. No budget binds a StatefulSet.
 fn missing_beside(database: &Database, seen: &Seen, number: i32) -> Vec<String> {
+    // Older servers cannot follow a newer primary: only their replacement gives them data.
+    let has_both = seen.set.as_ref().is_some_and(|set| set.older.is_some());
+    let upgrades = has_both || database.status.as_ref().is_some_and(|status| status.upgrade.is_some());
+    if upgrades && seen.view.is_some() && !has_copy(database, seen, number) {
+        return Vec::new();
+    }
     let pods = scale::pods(database, seen);
     let missing = (0..pods).filter(|other| *other != number && !has_copy(database, seen, *other));
     let missing: Vec<String> = missing.map(|other| format!("{}-{other}", name(database))).collect();
