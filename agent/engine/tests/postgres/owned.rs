@@ -88,8 +88,6 @@ async fn whatever_stands_in_postgresql_conf_regents_own_settings_and_sessions_st
 async fn a_database_whose_indexes_were_sorted_by_another_library_is_named() {
     let cluster = Cluster::new("pg-sorted", 1).await;
     let member = &cluster.members[0];
-    member.freeze().await;
-    member.engine.promote(&SyncRule::none(), LONG).await.expect("promote");
     member.engine.review(LONG).await.expect("nothing to tell");
     let mut session = superuser(member.port).await;
     for sql in [
