@@ -2,7 +2,7 @@
 def row: "| " + join(" | ") + " |";
 def cell: if length == 0 then "" elif any(.verdict != "ok") then "FAILED" else map(.gap_ms) | max | round | tostring end;
 
-[inputs + { name: (input_filename | sub(".*/"; "") | rtrimstr(".json") | sub("-"; " ")) }] as $all
+[inputs | . + { name: (input_filename | sub(".*/"; "") | rtrimstr(".json") | sub("-"; " ")) }] as $all
 | (["", $all[].name] | row),
   (["---", ($all[] | "---")] | row),
   (reduce $all[].events[].kind as $kind ([]; if index([$kind]) then . else . + [$kind] end) | .[] as $kind
