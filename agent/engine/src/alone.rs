@@ -23,8 +23,10 @@ use crate::types::Donor;
 pub struct Replayed {
     /// What the server holds by now.
     pub position: Position,
-    /// The server finds nothing more in the log. For a moment it may look so between two files.
+    /// The server finds nothing more in the log, and applies nothing. For a moment it may look so between two files.
     pub is_over: bool,
+    /// How often it has read a page of a table: that grows within one long statement, too. 0 where the position does so.
+    pub pages: u64,
 }
 
 /// What is asked of a private server, beside what [`crate::Engine`] has.

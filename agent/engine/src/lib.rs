@@ -43,7 +43,7 @@ pub mod types;
 pub mod verify;
 pub mod wire;
 
-pub use alone::Alone;
+pub use alone::{Alone, Replayed};
 pub use config::{Config, Secret};
 pub use error::{EngineError, Fault};
 pub use examine::{Access, Examined, Finding, Heritage, Holdings};

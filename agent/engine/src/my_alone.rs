@@ -55,6 +55,12 @@ pub(crate) async fn place(host: &dyn Host, config: &Config, only_look: bool) -> 
     if only_look { my_homes::look(host, config, DOING).await } else { my_homes::place(host, config, DOING).await }
 }
 
+/// See [`crate::Replayed::pages`].
+pub(crate) async fn pages(sql: &mut Session, call: &Call) -> Result<u64, EngineError> {
+    let row = sql.row(call, "SHOW GLOBAL STATUS LIKE 'Innodb_buffer_pool_read_requests'").await?;
+    Ok(row.and_then(|row| row.number("Value")).unwrap_or(0))
+}
+
 /// A start for a replay of relay logs.
 pub(crate) fn replay(mut start: Start) -> Start {
     start.args.extend(QUICK.map(str::to_owned));

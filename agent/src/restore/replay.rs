@@ -1,5 +1,7 @@
 //! A private server takes an archived log up to a wish, and shows by its position that it has it.
 
+mod watch;
+
 use std::pin::pin;
 use std::time::Duration;
 
@@ -12,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::told::Teller;
 use crate::private::Private;
+use watch::{STANDS_STILL, Verdict, Watch};
 
 /// Between two looks.
 const LOOK: Duration = Duration::from_millis(100);
@@ -21,14 +24,12 @@ const SHORT: Duration = Duration::from_secs(30);
 const FINISH: Duration = Duration::from_secs(3600);
 /// The longest replay.
 const LONGEST: Duration = Duration::from_secs(30 * 24 * 3600);
-/// A server may find nothing more for a moment, where the log goes on in another file or on another timeline.
-const LOOKS_AGAIN: Duration = Duration::from_secs(20);
-/// A server that has applied nothing for so long stands still.
-const STANDS_STILL: Duration = Duration::from_secs(1800);
 /// A server tells one after the other what it needs more of than it was given.
 const STARTS: usize = 8;
 /// For MySQL's family, after the quick settings of a replay: a transaction that counts as applied is on the disk.
 const SAFE: [&str; 2] = ["--sync-binlog=1", "--innodb-flush-log-at-trx-commit=1"];
+/// Where only the end counts, transactions that do not depend on each other need not wait for their turn: that is a third of the work.
+const ANY_ORDER: &str = "--replica-preserve-commit-order=OFF";
 
 /// What becomes of data whose replay is interrupted.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -83,8 +84,10 @@ async fn to_the_end(
         let Renewal { start, after } = server.engine().renew(made);
         let given = start.clone();
         let mut start = alone.replay(start, way.1);
-        if interrupted == Interrupted::GoesOn && server.engine().kind() != EngineKind::Postgres {
-            start.args.extend(SAFE.map(str::to_owned));
+        match (interrupted, server.engine().kind()) {
+            (Interrupted::GoesOn, EngineKind::Mysql | EngineKind::Mariadb) => start.args.extend(SAFE.map(str::to_owned)),
+            (Interrupted::Anew, EngineKind::Mysql) => start.args.push(ANY_ORDER.to_owned()),
+            _ => {}
         }
         let started = server.start_renewed(Renewal { start, after }).await;
         let ended = match started {
@@ -107,30 +110,27 @@ async fn to_the_end(
 async fn watch(server: &Private, alone: &dyn Alone, (from, to): (&Position, &Position)) -> Result<Position, EngineError> {
     let teller = Teller::new("applying the log");
     let total = to.amount().saturating_sub(from.amount());
-    let (mut last, mut moved, mut begun) = (None, Instant::now(), false);
+    let (mut watch, began, mut begun) = (Watch::default(), Instant::now(), false);
     let mut begins = pin!(alone.begin(LONGEST));
     loop {
         let now = alone.replayed(server.host(), SHORT).await?;
-        let is_still = last.as_ref() == Some(&now);
-        let has_all = || judge(to, &now.position).is_ok() || moved.elapsed() > LOOKS_AGAIN;
-        if now.is_over && is_still && begun && has_all() {
-            teller.done(&format!("up to {}", now.position));
-            return Ok(now.position);
-        }
-        if !is_still {
-            moved = Instant::now();
-        }
-        if moved.elapsed() > STANDS_STILL {
-            let detail = format!("nothing was applied for {} min", STANDS_STILL.as_secs() / 60);
-            return Err(EngineError::new("replay the log", Fault::Timeout, detail));
+        match watch.see(&now, to, begun, began.elapsed()) {
+            Verdict::GoesOn => {}
+            Verdict::Ended => {
+                teller.done(&format!("up to {}", now.position));
+                return Ok(now.position);
+            }
+            Verdict::StandsStill => {
+                let detail = format!("the server has done nothing for {} min", STANDS_STILL.as_secs() / 60);
+                return Err(EngineError::new("replay the log", Fault::Timeout, detail));
+            }
         }
         teller.tell_amount(Progress { done: now.position.amount().saturating_sub(from.amount()), total }, to);
-        last = Some(now);
         server.still_runs()?;
         tokio::select! {
             done = &mut begins, if !begun => {
                 done?;
-                (begun, last) = (true, None);
+                begun = true;
             }
             () = sleep(LOOK) => {}
         }

@@ -65,8 +65,9 @@ impl Alone for Mariadb {
 
     async fn replayed(&self, _host: &dyn Host, deadline: Duration) -> Result<Replayed, EngineError> {
         let call = Call::new("read the position", deadline);
-        let now = Snapshot::read(&mut *self.watch.lock(&call).await?, &call).await?;
-        Ok(Replayed { position: Position::Mariadb(now.executed()?), is_over: true })
+        let mut sql = self.watch.lock(&call).await?;
+        let position = Position::Mariadb(Snapshot::read(&mut sql, &call).await?.executed()?);
+        Ok(Replayed { position, is_over: true, pages: my_alone::pages(&mut sql, &call).await? })
     }
 
     async fn finish(&self, _host: &dyn Host, _all: &Position, deadline: Duration) -> Result<(), EngineError> {

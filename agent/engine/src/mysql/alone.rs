@@ -22,9 +22,10 @@ use crate::types::Donor;
 const BEGIN: &str = "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '-', SOURCE_AUTO_POSITION = 0, RELAY_LOG_FILE = 'relay.000001', \
      RELAY_LOG_POS = 4; START REPLICA SQL_THREAD";
 
-/// Whether the applier waits for more than there is.
+/// Whether the applier waits for more than there is. It says so as soon as it has handed the last transaction to a worker.
 const IDLE: &str = "SELECT COUNT(*) AS idle FROM performance_schema.threads WHERE NAME = 'thread/sql/replica_sql' \
-     AND PROCESSLIST_STATE LIKE '% has read all relay log%'";
+     AND PROCESSLIST_STATE LIKE '% has read all relay log%' \
+     AND NOT EXISTS (SELECT 1 FROM performance_schema.replication_applier_status_by_worker WHERE APPLYING_TRANSACTION <> '')";
 
 pub(super) const OPEN: &str = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF";
 
@@ -72,7 +73,11 @@ impl Alone for Mysql {
         if let Some(reason) = state.applier_stopped() {
             return Err(call.error(Fault::Server, reason));
         }
-        Ok(Replayed { position: Position::Mysql(state.executed), is_over: idle })
+        Ok(Replayed {
+            position: Position::Mysql(state.executed),
+            is_over: idle,
+            pages: my_alone::pages(&mut session, &call).await?,
+        })
     }
 
     async fn finish(&self, _host: &dyn Host, _all: &Position, deadline: Duration) -> Result<(), EngineError> {

@@ -101,7 +101,7 @@ impl Alone for Postgres {
             }
             let progress = wal::progress(&mut session).await?;
             let position = wal::held(&mut session, &progress).await?;
-            Ok(Replayed { position: Position::Postgres(position), is_over: progress.exhausted })
+            Ok(Replayed { position: Position::Postgres(position), is_over: progress.exhausted, pages: 0 })
         })
         .await
     }

@@ -143,3 +143,28 @@ async fn an_acknowledged_transaction_survives_unapplied_in_the_relay_log() {
     cluster.engine(2).promote(&SyncRule::none(), LONG).await.expect("promote");
     assert_eq!(number(&mut cluster.client(2).await, "SELECT COUNT(*) FROM t").await, 4);
 }
+
+#[tokio::test]
+async fn a_replay_is_not_over_while_its_last_transaction_is_being_applied() {
+    let cluster = Cluster::serving(&MYSQL, "mysql-last", 2).await;
+    let (engine, host) = (cluster.engine(1), &cluster.members[1].host);
+    let look = async || engine.alone().expect("it restores").replayed(host, LONG).await.expect("look");
+    let (mut holder, mut replica) = (cluster.admin(1).await, cluster.admin(1).await);
+    let mut client = cluster.client(0).await;
+    insert(&mut client, 1).await.expect("write");
+    becomes(&mut replica, "SELECT COUNT(*) FROM app_db.t", 1).await;
+    run(&mut holder, "LOCK TABLES app_db.t READ").await.expect("lock");
+    insert(&mut client, 2).await.expect("write");
+    let states = "SELECT COUNT(*) FROM performance_schema.threads \
+         WHERE PROCESSLIST_STATE LIKE '% has read all relay log%' OR PROCESSLIST_STATE = 'Waiting for table metadata lock'";
+    becomes(&mut replica, states, 2).await;
+    let held_up = look().await;
+    assert!(!held_up.is_over);
+
+    run(&mut holder, "UNLOCK TABLES").await.expect("unlock");
+    until_within(LONG, "it is over, and has shown its work", async || {
+        let now = look().await;
+        if now.is_over && now.pages > held_up.pages { Ok(()) } else { Err(format!("{now:?}")) }
+    })
+    .await;
+}
