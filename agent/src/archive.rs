@@ -44,7 +44,7 @@ use keeper::{Keeper, Kept};
 use maker::Maker;
 use status::Status;
 
-pub(crate) use asked::leave as leave_requests;
+pub(crate) use asked::{leave as leave_requests, leave_failure};
 pub(crate) use beside::Beside;
 pub(crate) use heart::Heart;
 pub(crate) use maker::terminate;

@@ -157,7 +157,10 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 
 /// `regent backup`.
 pub(crate) fn run_backup(args: &BackupArgs) -> anyhow::Result<()> {
-    alone(backup(args))
+    alone(async {
+        let config = args.source.load()?;
+        backup(args, &config).await.inspect_err(|error| archive::leave_failure(config.exchange(), error))
+    })
 }
 
 pub(crate) fn alone(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
@@ -172,10 +175,9 @@ pub(crate) fn alone(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::R
 }
 
 /// Of this member's own server, while it serves or follows.
-async fn backup(args: &BackupArgs) -> anyhow::Result<()> {
-    let config = args.source.load()?;
+async fn backup(args: &BackupArgs, config: &Config) -> anyhow::Result<()> {
     let database = config.database.as_ref().context("a witness has no database to back up")?;
-    let store = Store::open(&args.store.settings(&config)?)?;
+    let store = Store::open(&args.store.settings(config)?)?;
     store.check().await?;
     let owner = database.data_dir.join(OWNER);
     let id = std::fs::read_to_string(&owner)
@@ -190,7 +192,7 @@ async fn backup(args: &BackupArgs) -> anyhow::Result<()> {
     let bytes = room::size_of(&database.data_dir, config.engine).ok();
     let donor = Donor { member: me, host: "127.0.0.1".to_owned(), port: database.port, bytes, keeps_log: true, stream: None };
     let teller = Teller::new("storing the backup");
-    let made = make_base(&config, me, &donor, &place, &|progress| teller.tell(progress)).await;
+    let made = make_base(config, me, &donor, &place, &|progress| teller.tell(progress)).await;
     archive::leave_requests(config.exchange(), &store);
     teller.done(&made?.to_string());
     Ok(())

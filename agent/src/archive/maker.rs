@@ -34,7 +34,8 @@ pub(super) struct Maker {
     wanted: PathBuf,
     schedule: Option<Schedule>,
     looked: Option<Instant>,
-    running: Option<(Child, Pulse)>,
+    /// With the instant at which it was begun.
+    running: Option<(Child, Pulse, Timestamp)>,
     pace: Pace,
     /// What runs before this process have left is removed.
     clears: thread::JoinHandle<()>,
@@ -85,15 +86,16 @@ impl Maker {
             return;
         }
         let _taken = std::fs::remove_file(&self.wanted);
+        let _of_a_run_by_hand = asked::take_failure(&self.directory);
         let program = std::env::current_exe().unwrap_or_else(|_| "regent".into());
         match Command::new(program).arg("backup").args(&self.settings).spawn() {
             Ok(child) => {
                 tracing::info!(asked, "A backup is made");
-                self.running = Some((child, Pulse::of(&self.directory)));
+                self.running = Some((child, Pulse::of(&self.directory), Timestamp::now()));
                 self.pace.begun();
                 status.doing("a backup is made here");
             }
-            Err(error) => status.failed_base(&format!("cannot start `regent backup`: {error}")),
+            Err(error) => status.base_ended(Timestamp::now(), Some(format!("cannot start `regent backup`: {error}"))),
         }
     }
 
@@ -108,7 +110,8 @@ impl Maker {
     }
 
     fn end_of_run(&mut self, status: &mut Status) {
-        let Some((child, pulse)) = &mut self.running else { return };
+        let Some((child, pulse, begun)) = &mut self.running else { return };
+        let begun = *begun;
         let failed = match child.try_wait() {
             Ok(None) if pulse.silence() < SILENT => return,
             Ok(None) => {
@@ -116,18 +119,21 @@ impl Maker {
                 return;
             }
             Ok(Some(ended)) if ended.success() => None,
-            Ok(Some(ended)) => Some(format!("the last backup has failed ({ended}): the log of this process says why")),
+            Ok(Some(ended)) => {
+                let why = asked::take_failure(&self.directory).unwrap_or_else(|| ended.to_string());
+                Some(format!("the last backup has failed: {why}"))
+            }
             Err(error) => Some(error.to_string()),
         };
         self.running = None;
         status.doing("");
         status.add(asked::take(&self.wanted));
         self.pace.ended(failed.is_none(), Timestamp::now());
-        status.failed_base(failed.as_deref().unwrap_or_default());
+        status.base_ended(begun, failed);
     }
 
     pub(super) fn end(&mut self) {
-        if let Some((mut child, _)) = self.running.take() {
+        if let Some((mut child, ..)) = self.running.take() {
             terminate(&child);
             let _ended = child.wait();
         }

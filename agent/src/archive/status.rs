@@ -36,9 +36,10 @@ pub(super) struct Status {
     archived_at: Option<Timestamp>,
     /// Whether this member is primary, and ought to store the log.
     serves: bool,
-    /// Why the log is not stored, and why the last base was not made; empty: all is well.
+    /// Why the log is not stored; empty: all is well.
     log_error: String,
-    base: String,
+    /// Why the last base was not made here, and when it was begun: until anybody has made a later one.
+    failed: Option<(String, Timestamp)>,
 }
 
 /// What was seen of the store since this member stores the log.
@@ -82,6 +83,10 @@ async fn write(file: &Path, now: &BackupStatus) {
     }
 }
 
+fn has_base_since(told: &BackupStatus, since: Timestamp) -> bool {
+    told.newest().is_some_and(|base| base.at_ms >= ms(since))
+}
+
 // === impl Status ===
 
 impl Status {
@@ -101,7 +106,7 @@ impl Status {
             archived_at: None,
             serves: false,
             log_error: String::new(),
-            base: String::new(),
+            failed: None,
         }
     }
 
@@ -125,6 +130,7 @@ impl Status {
 
     /// What the primary's process has told.
     pub(super) fn follow(&mut self, told: BackupStatus) {
+        self.failed.take_if(|(_, begun)| has_base_since(&told, *begun));
         if told.stored.is_some() {
             (self.now.stored, self.now.stored_ms) = (told.stored, told.stored_ms);
         }
@@ -145,11 +151,9 @@ impl Status {
         what.clone_into(&mut self.now.doing);
     }
 
-    pub(super) fn failed_base(&mut self, why: &str) {
-        if !why.is_empty() {
-            tracing::error!("{why}");
-        }
-        why.clone_into(&mut self.base);
+    /// The base that was `begun` here has ended; `why`: it has failed.
+    pub(super) fn base_ended(&mut self, begun: Timestamp, why: Option<String>) {
+        self.failed = why.inspect(|why| tracing::error!("{why}")).map(|why| (why, begun));
     }
 
     /// Takes what was found out about the store.
@@ -204,7 +208,9 @@ impl Status {
         // A store that is away is so for everybody.
         let store = if self.log_error.is_empty() { self.store.trouble.as_str() } else { "" };
         let untried = self.store.untried.as_ref().filter(|(_, since)| since.elapsed() >= TRIED);
-        let all = [self.log_error.as_str(), self.base.as_str(), store, untried.map_or("", |(words, _)| words.as_str())];
+        self.failed.take_if(|(_, begun)| has_base_since(&self.now, *begun));
+        let failed = self.failed.as_ref().map_or("", |(why, _)| why.as_str());
+        let all = [self.log_error.as_str(), failed, store, untried.map_or("", |(words, _)| words.as_str())];
         let said: Vec<&str> = all.into_iter().filter(|words| !words.is_empty()).collect();
         self.now.trouble = said.join("; ");
     }
@@ -226,18 +232,36 @@ impl Status {
 #[cfg(test)]
 mod tests {
     use regent_archive::StoreSettings;
+    use regent_core::backup::BaseStatus;
 
     use super::*;
+
+    fn status(dir: &Path) -> Status {
+        let store = StoreSettings { store: format!("file://{}", dir.display()), ..StoreSettings::default() };
+        Status::new(dir, (dir, dir.to_owned()), &Store::open(&store).expect("a store"))
+    }
 
     #[test]
     fn a_primary_whose_log_was_never_stored_says_so_to_alerts_and_a_replica_does_not() {
         let dir = tempfile::tempdir().expect("a directory");
-        let store = StoreSettings { store: format!("file://{}", dir.path().display()), ..StoreSettings::default() };
-        let mut status = Status::new(dir.path(), (dir.path(), dir.path().to_owned()), &Store::open(&store).expect("a store"));
+        let mut status = status(dir.path());
         status.trouble(Some("the agent does not answer".to_owned()));
         assert!(!status.now.archives);
         status.serves();
         status.trouble(Some("there is no such bucket".to_owned()));
         assert!(status.now.archives && status.now.restorable_ms.is_none() && status.now.trouble.contains("bucket"));
+    }
+
+    #[test]
+    fn a_base_that_has_failed_is_told_until_any_member_has_made_a_later_one() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (mut status, begun) = (status(dir.path()), Timestamp::now());
+        status.base_ended(begun, Some("no room".to_owned()));
+        let told = [ms(begun) - 1, ms(begun) + 1].map(|at_ms| {
+            status.now.bases.push(BaseStatus { at_ms, ..BaseStatus::default() });
+            status.trouble(None);
+            status.now.trouble.clone()
+        });
+        assert_eq!(told, ["no room", ""]);
     }
 }
