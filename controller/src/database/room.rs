@@ -1,5 +1,7 @@
 //! How large the volumes shall be: as large as people say, and larger where they fill up and may grow.
 
+use regent_core::view::VolumeView;
+
 use super::kind::Database;
 use super::origin::Found;
 use super::state::{Claim, Seen};
@@ -21,7 +23,7 @@ pub(super) fn wanted(database: &Database, seen: &Seen) -> u64 {
     // What has grown stays: members are as large as one another.
     let now = own().map(grown).max().unwrap_or(0).min(limit).max(said);
     let grows = own().any(|claim| claim.has > 0 && claim.has < claim.wanted.min(now));
-    if fullest(seen).is_none() || grows || now >= limit {
+    if full(seen).all(|(member, volume)| lags(seen, member, volume)) || grows || now >= limit {
         return now;
     }
     next(now).min(limit)
@@ -56,27 +58,32 @@ pub(super) fn written(size: u64) -> String {
 
 /// What people must do where nothing grows by itself any more.
 pub(super) fn warning(database: &Database, seen: &Seen) -> Option<String> {
-    let (member, percent) = fullest(seen)?;
+    let percent = |volume: VolumeView| 100 - volume.free_bytes.saturating_mul(100) / volume.size_bytes;
+    let (member, volume) = full(seen).max_by_key(|(_, volume)| percent(*volume))?;
     let remedy = match database.spec.storage_limit.as_deref() {
+        _ if lags(seen, member, volume) => "its claim has more than its file system; where that stays so, delete the pod",
         None => "raise `storage`, or say by `storageLimit` how far it may grow by itself",
         Some(limit) if bytes(limit).is_some_and(|limit| wanted(database, seen) >= limit) => "raise `storageLimit`",
         Some(_) => return None,
     };
-    Some(format!("the volume of {member} is {percent} % full: {remedy}"))
+    Some(format!("the volume of {member} is {} % full: {remedy}", percent(volume)))
 }
 
-/// The fullest of those that are too full, and how full it is, percent.
-fn fullest(seen: &Seen) -> Option<(&str, u64)> {
-    let members = seen.view.as_ref()?.members.iter();
+/// The members whose volumes are too full.
+fn full(seen: &Seen) -> impl Iterator<Item = (&str, VolumeView)> {
+    let members = seen.view.iter().flat_map(|view| &view.members);
     let volumes = members.filter_map(|member| Some((member.name.as_str(), member.volume?)));
-    let full = volumes.filter(|(_, volume)| volume.size_bytes > 0 && volume.free_bytes < volume.size_bytes / LEAST_FREE);
-    full.map(|(name, volume)| (name, 100 - volume.free_bytes.saturating_mul(100) / volume.size_bytes))
-        .max_by_key(|(_, full)| *full)
+    volumes.filter(|(_, volume)| volume.size_bytes > 0 && volume.free_bytes < volume.size_bytes / LEAST_FREE)
+}
+
+/// Whether a member tells of its volume as it was a step ago. To grow by that once more would be for good: no volume shrinks.
+fn lags(seen: &Seen, member: &str, volume: VolumeView) -> bool {
+    let claim = seen.claims.iter().find(|claim| member.ends_with(&format!("-{}", claim.number)));
+    claim.is_some_and(|claim| volume.size_bytes + volume.size_bytes / GROWTH <= claim.has)
 }
 
 #[cfg(test)]
 mod tests {
-    use regent_core::view::VolumeView;
     use serde_json::json;
 
     use super::*;
@@ -117,5 +124,18 @@ mod tests {
         mistyped.claims[0].wanted = 200 * GIB;
         assert_eq!(wanted(&database(Some("500Gi")), &mistyped), 20 * GIB, "nobody has grown to that");
         assert_eq!([written(13 * GIB), written(1500 * MIB)], ["13Gi", "1500Mi"]);
+    }
+
+    #[test]
+    fn a_volume_that_has_grown_does_not_grow_again_for_what_was_told_of_it_before() {
+        let database =
+            Database::new("shop", serde_json::from_value(json!({ "engine": "mysql", "storageLimit": "100Gi" })).unwrap());
+        let mut seen = seen(40, 0);
+        (seen.claims[0].wanted, seen.claims[0].has) = (50 * GIB, 50 * GIB);
+        assert_eq!(wanted(&database, &seen), 50 * GIB);
+        assert!(warning(&database, &seen).is_some_and(|words| words.contains("more than its file system")));
+        // A file system keeps some of its volume for itself.
+        seen.view.as_mut().unwrap().members[0].volume = Some(VolumeView { size_bytes: 46 * GIB, free_bytes: GIB });
+        assert_eq!(wanted(&database, &seen), 63 * GIB);
     }
 }
