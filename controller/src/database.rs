@@ -7,6 +7,7 @@ pub mod backup;
 pub mod connection;
 pub mod defaults;
 pub mod figures;
+mod former;
 pub mod kind;
 pub mod look;
 mod major;

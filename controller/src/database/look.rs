@@ -87,7 +87,9 @@ impl<'a> Looker<'a> {
         let theirs = places.filter_map(|(kind, found)| Some((kind, found.filter(|found| !self.is_ours(found))?)));
         let taken: Vec<String> =
             theirs.map(|(kind, found)| format!("{kind} {}", found.name.as_deref().unwrap_or_default())).collect();
-        let taken = if taken.is_empty() && set.is_none() { self.foreign_claims(name).await? } else { taken };
+        let has = set.as_ref().map_or(0, |set| Set::of(set).members);
+        let in_the_way = self.foreign_claims(name, has..self.database.spec.members).await?;
+        let taken = if taken.is_empty() && set.is_none() { in_the_way.clone() } else { taken };
         if !taken.is_empty() {
             return Ok((Seen { taken, ..Seen::default() }, Reach::nobody(self.agent_port)));
         }
@@ -139,6 +141,7 @@ impl<'a> Looker<'a> {
         };
         let seen = Seen {
             taken,
+            in_the_way,
             renewed: set.as_ref().map(|set| renewed(&pods, &set.revision)).unwrap_or_default(),
             set,
             origin,
@@ -162,13 +165,17 @@ impl<'a> Looker<'a> {
         Ok((seen, reach))
     }
 
-    /// Claims that its pods would mount by their names, and that are not of a cluster of this name.
-    async fn foreign_claims(&self, name: &str) -> Result<Vec<String>, ApiError> {
+    /// Claims that the pods of these numbers would mount by their names, and that are not of a cluster of this name.
+    async fn foreign_claims(&self, name: &str, numbers: std::ops::Range<i32>) -> Result<Vec<String>, ApiError> {
+        if numbers.is_empty() {
+            return Ok(Vec::new());
+        }
         let others = ListParams::default().labels(&format!("{}!={name}", names::CLUSTER));
         let others = self.list::<PersistentVolumeClaim>(&others).await?;
         Ok(others
             .iter()
             .filter_map(|claim| Claim::of(claim, name))
+            .filter(|claim| numbers.contains(&claim.number))
             .map(|claim| format!("PersistentVolumeClaim {}", claim.name))
             .collect())
     }

@@ -14,7 +14,7 @@ use super::snapshots::Order;
 use super::state::{QUOTA, Seen};
 use super::template::{Made, Others, Shape};
 use super::tune::Tuned;
-use super::{major, passwords, recovery, restore, rollout, room, scale, schedule, snapshots, switch};
+use super::{former, major, passwords, recovery, restore, rollout, room, scale, schedule, snapshots, switch};
 use crate::cluster::members::View;
 use crate::cluster::objects::Object;
 use crate::names::ClusterName;
@@ -141,7 +141,7 @@ pub fn plan(database: &Database, seen: &Seen, now: &str) -> Plan {
     let spec = &database.spec;
     let mut course = rollout::course(database, seen, now);
     let mut steps = Vec::new();
-    let former = rollout::former(database, seen);
+    let former = former::finding(database, seen);
     let origin =
         seen.origin.as_ref().map_or(Ok(()), |origin| origin.as_ref().map(|_| ()).map_err(|why| ("NoOrigin", why.clone())));
     let refusal = taken(seen).and(former).and(origin);
@@ -167,7 +167,7 @@ pub fn plan(database: &Database, seen: &Seen, now: &str) -> Plan {
             restore = noted;
             steps.extend(bring_back);
             steps.extend(schedule::steps(database, seen, at));
-            steps.extend(rollout::marks(database, seen));
+            steps.extend(former::marks(database, seen));
             settled
         }
         Err(why) => {
@@ -367,6 +367,9 @@ fn settled(database: &Database, seen: &Seen, steps: &[Step], now: &str) -> Findi
             false => format!("volume {} is being made larger, to {to}", claim.name),
         };
         return Err(("Growing", words));
+    }
+    if let Some(words) = scale::in_the_way(seen) {
+        return Err(("NameTaken", words));
     }
     if let Some(words) = scale::waits(database, seen) {
         return Err(("WaitsForCopies", words));

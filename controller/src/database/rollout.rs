@@ -28,50 +28,13 @@ pub(super) struct Course {
     pub(super) finding: Finding,
 }
 
-/// Volumes that were there before: what they hold is not this object's to decide.
-pub(super) fn former(database: &Database, seen: &Seen) -> Finding {
-    let was_there = database.status.as_ref().is_some_and(|status| !status.version.is_empty());
-    let begun = matches!(&seen.origin, Some(Ok(found)) if found.begun);
-    if seen.set.is_some() || seen.claims.is_empty() || was_there || begun {
-        return Ok(());
-    }
-    let name = name(database);
-    if database.spec.from.is_some() {
-        let words = format!(
-            "volumes of an earlier database {name} exist, and would be served instead of the backup: delete the claims data-{name}-…, Secret and ConfigMap {name}-regent, or choose another name"
-        );
-        return Err(("HistoryFound", words));
-    }
-    let noted = seen.claims.iter().min_by_key(|claim| claim.number).and_then(|claim| claim.data.split_once(' '));
-    let is_meant = |version: &String| {
-        noted.is_none_or(|(engine, has)| engine == database.spec.engine.as_str() && series(database, version) == has)
-    };
-    if !database.spec.version.as_ref().is_some_and(is_meant) {
-        let remedy = noted.map_or_else(
-            || "say its `version`".to_owned(),
-            |(engine, has)| format!("say `engine: {engine}` and `version: \"{has}\"`, and upgrade afterwards"),
-        );
-        let words =
-            format!("volumes of an earlier database {name} exist, and a newer server would change them for good: {remedy}");
-        return Err(("HistoryFound", words));
-    }
-    Ok(())
-}
-
-/// Volumes outlive the object, so what they hold is written on them.
-pub(super) fn marks(database: &Database, seen: &Seen) -> Vec<Step> {
-    let has = data_version(database, seen).filter(|has| !has.is_empty() && seen.set.is_some());
-    let Some(data) = has.map(|has| format!("{} {}", database.spec.engine.as_str(), series(database, &has))) else {
-        return Vec::new();
-    };
-    let others = seen.claims.iter().filter(|claim| claim.has > 0 && claim.number < database.spec.members && claim.data != data);
-    others.map(|claim| Step::Mark { claim: claim.name.clone(), data: data.clone() }).collect()
-}
-
 /// `8.4` of `8.4.2`; PostgreSQL: `17`.
-fn series(database: &Database, version: &str) -> String {
-    let parts = if database.spec.engine == Engine::Postgres { 1 } else { 2 };
-    numbers(version).iter().take(parts).map(u32::to_string).collect::<Vec<_>>().join(".")
+pub(super) fn series(database: &Database, version: &str) -> String {
+    numbers(version).iter().take(parts_of_series(database)).map(u32::to_string).collect::<Vec<_>>().join(".")
+}
+
+fn parts_of_series(database: &Database) -> usize {
+    if database.spec.engine == Engine::Postgres { 1 } else { 2 }
 }
 
 /// Which version the servers get, and on what way.
@@ -153,9 +116,8 @@ pub(super) fn is_between(database: &Database, seen: &Seen) -> bool {
 
 /// Whether a server of one of these versions takes the data of the other as they are, and leaves them so.
 pub(super) fn same_series(database: &Database, one: &str, other: &str) -> bool {
-    let parts = if database.spec.engine == Engine::Postgres { 1 } else { 2 };
     let (one, other) = (numbers(one), numbers(other));
-    let shared = one.len().min(other.len()).min(parts);
+    let shared = one.len().min(other.len()).min(parts_of_series(database));
     one[..shared] == other[..shared]
 }
 

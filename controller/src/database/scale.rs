@@ -11,8 +11,14 @@ use super::state::Seen;
 /// The number of its pods while it runs.
 pub(super) fn pods(database: &Database, seen: &Seen) -> i32 {
     let (wanted, has) = (database.spec.members, seen.set.as_ref().map_or(0, |set| set.members));
-    let waits = has > 0 && has != wanted && rollout::is_between(database, seen);
+    let waits = has > 0 && has != wanted && (rollout::is_between(database, seen) || !seen.in_the_way.is_empty());
     if waits || lacking(database, seen).is_some() { has } else { wanted }
+}
+
+/// Why there are not more of them.
+pub(super) fn in_the_way(seen: &Seen) -> Option<String> {
+    let claims = Some(seen.in_the_way.join(", ")).filter(|claims| !claims.is_empty())?;
+    Some(format!("a new member would mount {claims}, which is somebody else's: there are more members once that is gone"))
 }
 
 /// Why pods stay that are not wanted any more.
@@ -56,5 +62,17 @@ mod tests {
         assert_eq!(pods(&database, &seen), 3, "asleep");
         database.spec.members = 5;
         assert_eq!(pods(&database, &seen), 5);
+    }
+
+    #[test]
+    fn no_member_is_added_upon_a_volume_of_somebody_else() {
+        let database = database(json!({ "engine": "postgres", "members": 5 }));
+        let mut seen = healthy(&database);
+        seen.set.as_mut().unwrap().members = 3;
+        assert_eq!(pods(&database, &seen), 5);
+        seen.in_the_way = vec!["PersistentVolumeClaim data-shop-4".to_owned()];
+        assert_eq!(pods(&database, &seen), 3);
+        let told = plan(&database, &seen, "2026-01-01T00:00:00Z");
+        assert_eq!(reason(&told, "Settled"), "False NameTaken", "{}", told.status.says);
     }
 }

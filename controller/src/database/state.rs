@@ -29,6 +29,8 @@ const STALE: SignedDuration = SignedDuration::from_mins(20);
 pub struct Seen {
     /// Objects of its names that somebody else made.
     pub taken: Vec<String>,
+    /// Claims of somebody else that new members would mount.
+    pub in_the_way: Vec<String>,
     /// Its StatefulSet.
     pub set: Option<Set>,
     /// What it shall begin with, where it is new and names another database; or why that cannot be.
