@@ -34,6 +34,8 @@ client() {
 }
 # sql NAMESPACE NAME STATEMENT [ACCOUNT]
 sql() { client "$1" "$2" "${4:-app}" <<<"$3"; }
+# paced SECONDS: a line each. Writers without a pause would take the whole machine, and their log as long to apply as it took to write.
+paced() { while read -r line; do echo "$line" && sleep "$1" || break; done; }
 newest() { sql shots shop 'SELECT coalesce(max(id), 0) FROM orders'; }
 # is KIND NAME FIELD PATTERN, in the namespace shots
 is() { [[ $(kubectl -n shots get "$1" "$2" -o jsonpath="{$3}" 2>/dev/null) =~ ^($4)$ ]]; }
@@ -86,10 +88,10 @@ play() {
   within 240 'that it is recoverable' is database shop '.status.conditions[?(@.type=="Recoverable")].status' True
 
   # One after the other, so that a missing one is seen.
-  seq 1 99999999 | sed 's/.*/INSERT INTO orders VALUES (&);/' | client shots shop app >"$state/log/writer" 2>&1 &
+  seq 1 99999999 | sed 's/.*/INSERT INTO orders VALUES (&);/' | paced 0.02 | client shots shop app >"$state/log/writer" 2>&1 &
   writers+=($!)
   [ "$engine" != postgres ] || routine="CREATE FUNCTION p() RETURNS int LANGUAGE sql AS 'SELECT 1'; DROP FUNCTION p;"
-  yes "CREATE TABLE later (id int); DROP TABLE later; $routine" | client shots shop owner >"$state/log/definitions" 2>&1 &
+  yes "CREATE TABLE later (id int); DROP TABLE later; $routine" | paced 0.5 | client shots shop owner >"$state/log/definitions" 2>&1 &
   writers+=($!)
   sleep 5
   kill -0 "${writers[@]}" || fail "somebody has stopped: $(tail -n 1 "$state/log/writer" "$state/log/definitions")"
