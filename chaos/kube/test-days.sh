@@ -30,7 +30,9 @@ is_one_too_many() { { database more '{}' --dry-run=server 2>&1 || true; } | grep
 rows() { [ "$(as days shop app_owner "$(password)" 'SELECT count(*) FROM goods')" = "$1" ]; }
 
 play() {
-  local version node
+  local version
+  # A cluster that is kept has all its nodes, however this ends.
+  trap '[ -z "${node:-}" ] || "$here/node.sh" start "$node" --name "$name" >/dev/null 2>&1 || true' EXIT
   version=$("$here/images.sh" list | sed -n "s|.*/$engine:||p")
   kubectl create namespace days >/dev/null
   database shop "{\"version\": \"$version.1\", \"firstSchema\": \"tables\"}"

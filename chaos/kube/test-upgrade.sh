@@ -14,7 +14,11 @@ begin_life upgrade --engine postgres "$@"
 
 object() { kubectl -n grows get database shop -o json | jq -er "$1"; }
 says() { object .status.says | grep -F -- "$1"; }
-three() { [ "$(object .status.copies)" = 3/3 ]; }
+# three MAJOR: what was told before the data were exchanged does not count, and no pod is still to be replaced.
+three() {
+  object ".status | .copies == \"3/3\" and (.dataVersion | startswith(\"$1\"))" &&
+    kubectl -n grows get statefulset shop -o json | jq -e '.status | .updatedReplicas == 3 and .readyReplicas == 3'
+}
 annotate() { kubectl -n grows annotate database shop --overwrite "regent.dev/$1" >/dev/null; }
 sql() {
   local told
@@ -43,7 +47,7 @@ play() {
         "regent.dev/settings": ({ durability: "sync", lease_ms: 9000, rpc_timeout_ms: 900, stop_budget_ms: 2250, kill_budget_ms: 900, health_budget_ms: 4500 } | tojson) } } } } }' |
     kubectl apply -f - >/dev/null
   within 180 'the first table' sql 'CREATE TABLE written (n int PRIMARY KEY)'
-  within 180 'three copies' three
+  within 180 'three copies' three 17
   took 'a database of PostgreSQL 17'
   begin_writes grows
   kubectl -n grows patch database shop --type merge -p '{"spec":{"version":"18"}}' >/dev/null
@@ -52,21 +56,21 @@ play() {
   gap "rehearsed, $(object .status.says | grep -o 'about [0-9]* s')"
   annotate upgrade=18
   within 420 'the new server' serves 18
-  within 420 'three copies of the new data' three
+  within 420 'three copies of the new data' three 18
   gap 'upgraded, and copied by the others'
   end_writes sql 'SELECT n FROM written'
   sql 'INSERT INTO written VALUES (0)'
   annotate restore=undo
   within 180 'the old server' serves 17
   [ "$(sql 'SELECT count(*) FROM written WHERE n = 0')" = 0 ] || fail 'these are not the data of before'
-  within 240 'three copies of the old data' three
+  within 240 'three copies of the old data' three 17
   took 'taken back'
   says 'regent.dev/restore=done' >/dev/null || fail 'nobody says that the newer data are kept'
   annotate restore=done
   within 60 'another word to say' says 'regent.dev/upgrade=18/2 '
   annotate upgrade=18/2
   within 420 'the new server' serves 18
-  within 420 'three copies of the new data' three
+  within 420 'three copies of the new data' three 18
   annotate restore=done/2
   within 120 'pods without the old programs' lets_go
   within 420 'that all is as wanted' object '.status | .says == "" and .copies == "3/3"'

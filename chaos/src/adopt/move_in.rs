@@ -119,7 +119,9 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
             .count()
             >= wanted
     };
-    let view = cluster.wait_until("all members follow the old server", WHOLE, |view| follow(view, others)).await?;
+    // A dump, and a copy for each of the others.
+    let copied = WHOLE + Duration::from_secs(u64::from(options.rows) / 10_000);
+    let view = cluster.wait_until("all members follow the old server", copied, |view| follow(view, others)).await?;
     say(&format!("{others} members follow it; {}", distance(&view)));
     let member = Way::application(cluster, cluster.member(FIRST)?.ports.database);
     let until = Instant::now() + Duration::from_secs(30);
