@@ -77,7 +77,8 @@ agent:
 # -- The kind `Database`: a database by one object. It brings a Deployment of its own, which may make pods and read Secrets.
 databases:
   enabled: false
-  replicaCount: 1
+  # -- One works. With no other, nothing is changed or told for five minutes after the loss of its node.
+  replicaCount: 2
   # -- Beginnings of image names that everybody may choose as `image` of a Database: registry.example.org/library/. Others need the right to
   # make pods.
   images: []

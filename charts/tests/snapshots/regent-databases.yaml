@@ -1370,7 +1370,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: regent-0.1.0
 spec:
-  replicas: 1
+  replicas: 2
   revisionHistoryLimit: 3
   selector:
     matchLabels:
@@ -1434,6 +1434,14 @@ spec:
             requests:
               cpu: 20m
               memory: 48Mi
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: { app.kubernetes.io/instance: "regent", app.kubernetes.io/component: databases }
 ---
 # Source: regent/templates/deployment.yaml
 apiVersion: apps/v1
