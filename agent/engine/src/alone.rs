@@ -25,8 +25,8 @@ pub struct Replayed {
     pub position: Position,
     /// The server finds nothing more in the log, and applies nothing. For a moment it may look so between two files.
     pub is_over: bool,
-    /// How often it has read a page of a table: that grows within one long statement, too. 0 where the position does so.
-    pub pages: u64,
+    /// A number that grows with what it reads and writes, within one long statement, too. 0 where the position does so.
+    pub work: u64,
 }
 
 /// What is asked of a private server, beside what [`crate::Engine`] has.

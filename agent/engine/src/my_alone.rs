@@ -55,10 +55,11 @@ pub(crate) async fn place(host: &dyn Host, config: &Config, only_look: bool) -> 
     if only_look { my_homes::look(host, config, DOING).await } else { my_homes::place(host, config, DOING).await }
 }
 
-/// See [`crate::Replayed::pages`].
-pub(crate) async fn pages(sql: &mut Session, call: &Call) -> Result<u64, EngineError> {
-    let row = sql.row(call, "SHOW GLOBAL STATUS LIKE 'Innodb_buffer_pool_read_requests'").await?;
-    Ok(row.and_then(|row| row.number("Value")).unwrap_or(0))
+/// See [`crate::Replayed::work`]. Newer servers of MariaDB count the pages that a transaction has read only at its end.
+pub(crate) async fn work(sql: &mut Session, call: &Call) -> Result<u64, EngineError> {
+    let counters = "SHOW GLOBAL STATUS WHERE Variable_name IN \
+         ('Innodb_buffer_pool_read_requests', 'Innodb_data_read', 'Innodb_data_written', 'Innodb_lsn_current')";
+    Ok(sql.rows(call, counters).await?.iter().filter_map(|row| row.number("Value")).fold(0, u64::wrapping_add))
 }
 
 /// A start for a replay of relay logs.

@@ -67,7 +67,7 @@ impl Alone for Mariadb {
         let call = Call::new("read the position", deadline);
         let mut sql = self.watch.lock(&call).await?;
         let position = Position::Mariadb(Snapshot::read(&mut sql, &call).await?.executed()?);
-        Ok(Replayed { position, is_over: true, pages: my_alone::pages(&mut sql, &call).await? })
+        Ok(Replayed { position, is_over: true, work: my_alone::work(&mut sql, &call).await? })
     }
 
     async fn finish(&self, _host: &dyn Host, _all: &Position, deadline: Duration) -> Result<(), EngineError> {

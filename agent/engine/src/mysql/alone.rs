@@ -76,7 +76,7 @@ impl Alone for Mysql {
         Ok(Replayed {
             position: Position::Mysql(state.executed),
             is_over: idle,
-            pages: my_alone::pages(&mut session, &call).await?,
+            work: my_alone::work(&mut session, &call).await?,
         })
     }
 

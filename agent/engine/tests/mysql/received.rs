@@ -164,7 +164,7 @@ async fn a_replay_is_not_over_while_its_last_transaction_is_being_applied() {
     run(&mut holder, "UNLOCK TABLES").await.expect("unlock");
     until_within(LONG, "it is over, and has shown its work", async || {
         let now = look().await;
-        if now.is_over && now.pages > held_up.pages { Ok(()) } else { Err(format!("{now:?}")) }
+        if now.is_over && now.work > held_up.work { Ok(()) } else { Err(format!("{now:?}")) }
     })
     .await;
 }

@@ -37,7 +37,7 @@ impl Watch {
     pub(super) fn see(&mut self, now: &Replayed, all: &Position, begun: bool, at: Duration) -> Verdict {
         let last = self.last.replace(now.clone());
         let stays = last.as_ref().is_some_and(|last| last.position == now.position);
-        if !stays || last.as_ref().is_some_and(|last| last.pages != now.pages) {
+        if !stays || last.as_ref().is_some_and(|last| last.work != now.work) {
             self.worked = at;
         }
         let rests = stays && begun && now.is_over && last.is_some_and(|last| last.is_over);
@@ -63,11 +63,11 @@ mod tests {
         Position::Mysql(format!("3e11fa47-71ca-11e1-9e33-c80aa9429562:1-{last}").parse().expect("GTIDs"))
     }
 
-    /// Looks at a replay of nine transactions: second, how many it has, pages, whether it is over.
+    /// Looks at a replay of nine transactions: second, how many it has, work, whether it is over.
     fn verdicts(looks: &[(u64, u64, u64, bool)]) -> Vec<Verdict> {
         let mut watch = Watch::default();
-        let see = |&(second, has, pages, is_over): &(u64, u64, u64, bool)| {
-            watch.see(&Replayed { position: upto(has), is_over, pages }, &upto(9), true, Duration::from_secs(second))
+        let see = |&(second, has, work, is_over): &(u64, u64, u64, bool)| {
+            watch.see(&Replayed { position: upto(has), is_over, work }, &upto(9), true, Duration::from_secs(second))
         };
         looks.iter().map(see).collect()
     }
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn nothing_ends_before_the_server_was_given_its_log() {
-        let (mut watch, now) = (Watch::default(), Replayed { position: upto(9), is_over: true, pages: 0 });
+        let (mut watch, now) = (Watch::default(), Replayed { position: upto(9), is_over: true, work: 0 });
         let seen =
             [(0, false), (60, false), (61, true)].map(|(at, begun)| watch.see(&now, &upto(9), begun, Duration::from_secs(at)));
         assert_eq!(seen, [GoesOn, GoesOn, Ended]);
