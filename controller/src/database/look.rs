@@ -145,7 +145,7 @@ impl<'a> Looker<'a> {
             renewed: set.as_ref().map(|set| renewed(&pods, &set.revision)).unwrap_or_default(),
             set,
             origin,
-            claims: claims.iter().filter_map(|claim| Claim::of(claim, name)).collect(),
+            claims: claims.iter().filter_map(|claim| Claim::at(claim, name, Timestamp::now())).collect(),
             has_primary: has_primary(&pods),
             nodes: pods.iter().filter_map(|pod| pod.spec.as_ref()?.node_name.clone()).collect(),
             lacks: account.is_none() || policy.is_none(),

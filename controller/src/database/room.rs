@@ -61,7 +61,6 @@ pub(super) fn warning(database: &Database, seen: &Seen) -> Option<String> {
     let percent = |volume: VolumeView| 100 - volume.free_bytes.saturating_mul(100) / volume.size_bytes;
     let (member, volume) = full(seen).max_by_key(|(_, volume)| percent(*volume))?;
     let remedy = match database.spec.storage_limit.as_deref() {
-        _ if lags(seen, member, volume) => "its claim has more than its file system; where that stays so, delete the pod",
         None => "raise `storage`, or say by `storageLimit` how far it may grow by itself",
         Some(limit) if bytes(limit).is_some_and(|limit| wanted(database, seen) >= limit) => "raise `storageLimit`",
         Some(_) => return None,
@@ -79,7 +78,7 @@ fn full(seen: &Seen) -> impl Iterator<Item = (&str, VolumeView)> {
 /// Whether a member tells of its volume as it was a step ago. To grow by that once more would be for good: no volume shrinks.
 fn lags(seen: &Seen, member: &str, volume: VolumeView) -> bool {
     let claim = seen.claims.iter().find(|claim| member.ends_with(&format!("-{}", claim.number)));
-    claim.is_some_and(|claim| volume.size_bytes + volume.size_bytes / GROWTH <= claim.has)
+    claim.is_some_and(|claim| claim.has_lately && volume.size_bytes + volume.size_bytes / GROWTH <= claim.has)
 }
 
 #[cfg(test)]
@@ -131,9 +130,10 @@ mod tests {
         let database =
             Database::new("shop", serde_json::from_value(json!({ "engine": "mysql", "storageLimit": "100Gi" })).unwrap());
         let mut seen = seen(40, 0);
-        (seen.claims[0].wanted, seen.claims[0].has) = (50 * GIB, 50 * GIB);
+        seen.claims[0] = Claim { wanted: 50 * GIB, has: 50 * GIB, ..seen.claims[0].clone() };
+        assert_eq!(wanted(&database, &seen), 63 * GIB, "some file systems always tell less than their claim has");
+        seen.claims[0].has_lately = true;
         assert_eq!(wanted(&database, &seen), 50 * GIB);
-        assert!(warning(&database, &seen).is_some_and(|words| words.contains("more than its file system")));
         // A file system keeps some of its volume for itself.
         seen.view.as_mut().unwrap().members[0].volume = Some(VolumeView { size_bytes: 46 * GIB, free_bytes: GIB });
         assert_eq!(wanted(&database, &seen), 63 * GIB);

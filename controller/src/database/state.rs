@@ -23,6 +23,8 @@ pub const DATA: &str = "regent.dev/data";
 pub const QUOTA: &str = "exceeded quota";
 /// Kubernetes tries again after 17 minutes at the latest, and says it again.
 const STALE: SignedDuration = SignedDuration::from_mins(20);
+/// Agents tell the new size of a volume within this.
+const MEASURED: SignedDuration = SignedDuration::from_mins(2);
 
 /// Everything that was seen in one look.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -113,6 +115,8 @@ pub struct Claim {
     pub wanted: u64,
     /// What it has, bytes.
     pub has: u64,
+    /// Whether it has got that so short a time ago that agents may not have measured it yet.
+    pub has_lately: bool,
     /// As [`DATA`] says; empty: nothing.
     pub data: String,
 }
@@ -178,10 +182,20 @@ impl Claim {
         Some(Self {
             name,
             number,
+            has_lately: false,
             wanted: bytes(&requested(claim)).unwrap_or(0),
             has: capacity.and_then(|has| bytes(&has.0)).unwrap_or(0),
             data: claim.annotations().get(DATA).cloned().unwrap_or_default(),
         })
+    }
+
+    /// The same, and whether what it has is news at `now`.
+    #[must_use]
+    pub fn at(claim: &PersistentVolumeClaim, database: &str, now: Timestamp) -> Option<Self> {
+        let of_status = claim.managed_fields().iter().filter(|entry| entry.subresource.as_deref() == Some("status"));
+        let changed = of_status.filter_map(|entry| Some(entry.time.as_ref()?.0)).max();
+        let has_lately = changed.is_some_and(|changed| now.duration_since(changed) < MEASURED);
+        Some(Self { has_lately, ..Self::of(claim, database)? })
     }
 }
 
