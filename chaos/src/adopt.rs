@@ -71,9 +71,10 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
     let mut old = OldServer::make(cluster).context("set the old server up")?;
     old.start().await?;
     let replica = aside::follow(&old).await.context("set a replica of the old server up")?;
+    let fills = Instant::now();
     old.fill(options.rows).await.context("fill the old server")?;
     if let Some(replica) = replica {
-        aside::play(&old, replica).await.context("set the old replica aside")?;
+        aside::play(&old, replica, fills.elapsed()).await.context("set the old replica aside")?;
         say("its replica was stopped, and its data set aside");
     }
     let before = old.snapshot().await?;

@@ -51,10 +51,11 @@ pub(super) async fn follow<'a>(old: &OldServer<'a>) -> Result<Option<OldServer<'
     Ok(Some(replica))
 }
 
-/// Refused while it could hold what no other has; then its data are kept under another name, as they were.
-pub(super) async fn play(old: &OldServer<'_>, mut replica: OldServer<'_>) -> Result<()> {
-    let (here, until) = (replica.way()?, Instant::now() + FOLLOWS);
-    let rows = "SELECT COUNT(*) FROM shop.orders";
+/// Refused while it could hold what no other has; then its data are kept under another name, as they were. `filled`: how long its primary
+/// has written.
+pub(super) async fn play(old: &OldServer<'_>, mut replica: OldServer<'_>, filled: Duration) -> Result<()> {
+    let (here, until) = (replica.way()?, Instant::now() + FOLLOWS + filled * 3);
+    let rows = "SELECT MAX(id) FROM shop.orders";
     let all = old.way()?.texts(rows).await?;
     while here.texts(rows).await.ok().as_ref() != Some(&all) {
         ensure!(Instant::now() < until, "it does not follow");
