@@ -73,7 +73,7 @@ play() {
   within 420 'three copies of the new data' three 18
   annotate restore=done/2
   within 120 'pods without the old programs' lets_go
-  within 420 'that all is as wanted' object '.status | .says == "" and .copies == "3/3"'
+  within 420 'that all is as wanted' object '.status | .upgrade == null and all(.conditions[]; .status == "True")'
   took 'upgraded again, and the old data let go'
 }
 

@@ -35,8 +35,9 @@ writes() {
   done
 }
 
+# A successor waits 15 s for the lease: more often, and nobody would ever work.
 kills() {
-  while sleep $((5 + RANDOM % 20)) && [ -e "$goes_on" ]; do
+  while sleep $((20 + RANDOM % 25)) && [ -e "$goes_on" ]; do
     kubectl -n regent-system delete pod -l app.kubernetes.io/component=databases --force --grace-period=0 || true
   done
 }
