@@ -71,13 +71,15 @@ impl Tuned {
 fn derived(engine: Engine, memory: u64, storage: u64) -> Vec<(&'static str, String, &'static str)> {
     // A crash is recovered from the log: more of it than a tenth of the volume serves nobody.
     let log = (storage / 10).clamp(GIB / 2, 8 * GIB) / MIB;
+    // A small volume has room for data, too; and a new member of MySQL has two such logs while it copies.
+    let fits = (storage / 8 / MIB).max(32);
     if engine == Engine::Postgres {
         let mib = |bytes: u64| format!("{}MB", bytes / MIB);
         return vec![
             ("shared_buffers", mib(memory / 4), "memory"),
             ("effective_cache_size", mib(memory / 4 * 3), "memory"),
             ("maintenance_work_mem", mib((memory / 16).clamp(64 * MIB, 2 * GIB)), "memory"),
-            ("max_wal_size", format!("{}MB", log.max(1024)), "storage"),
+            ("max_wal_size", format!("{}MB", log.max(1024).min(fits * 2)), "storage"),
         ];
     }
     // Connections, threads and dictionaries need some hundred MiB, however small the server is.
@@ -85,7 +87,7 @@ fn derived(engine: Engine, memory: u64, storage: u64) -> Vec<(&'static str, Stri
     let capacity = if engine == Engine::Mysql { "innodb_redo_log_capacity" } else { "innodb_log_file_size" };
     vec![
         ("innodb_buffer_pool_size", (pool / MIB * MIB).to_string(), "memory"),
-        (capacity, (log.min((pool / MIB).max(128)) * MIB).to_string(), "storage"),
+        (capacity, (log.min(fits).min((pool / MIB).max(128)) * MIB).to_string(), "storage"),
     ]
 }
 
@@ -179,5 +181,14 @@ mod tests {
         assert_eq!(tuned.told["max_connections"], "500 (from settings)");
         assert_eq!(tuned.told["innodb_buffer_pool_size"], "1G (from settings)");
         assert!(tuned.told["innodb_log_file_size"].ends_with("(from storage)"));
+    }
+
+    #[test]
+    fn the_log_leaves_most_of_a_small_volume_to_the_data() {
+        let log = |engine: &str, name: &str| {
+            Tuned::of(&serde_json::from_value(json!({ "engine": engine })).unwrap(), "1Gi", None).values[name].clone()
+        };
+        assert_eq!(log("mysql", "innodb_redo_log_capacity"), (128 * MIB).to_string());
+        assert_eq!(log("postgres", "max_wal_size"), "256MB");
     }
 }
