@@ -22,8 +22,8 @@ use tokio::time::sleep;
 use crate::config::Config;
 use crate::{exchange, folder};
 pub(crate) use beside::{
-    adopted_held, await_inherited, claims, founds_anew, hand_over, is_first_pod, is_founded, is_member, settings, settings_alone,
-    share_inherited, state_dir, tell_people,
+    adopted_held, await_inherited, claims, founds_anew, hand_over, is_first_pod, is_founded, is_member, old_arguments, settings,
+    settings_alone, share_inherited, state_dir, tell_people,
 };
 use environment::Environment;
 pub(crate) use keeper::{keep, restart};

@@ -52,7 +52,7 @@ manifest() {
   text=$(<"$here/old.yaml")
   text=${text//FIRST/"$2"}
   # Those with a server of their own before Regent comes.
-  text=${text//PODS/"${pods:-0}"}
+  text=${text//PODS/"${with_server:-0}"}
   text=${text//ANNOTATIONS/"$4"}
   text=${text//NAME LABELS/"$1$3"}
   text=${text//NAME/"$1"}

@@ -9,6 +9,17 @@ spec:
   selector: { app: NAME }
   ports: [{ name: db, port: 3306 }]
 ---
+apiVersion: v1
+kind: ConfigMap
+metadata: { name: NAME-settings }
+data:
+  my.cnf: |
+    [mysqld]
+    wait_timeout = 7777
+  postgresql.conf: |
+    listen_addresses = '*'
+    lock_timeout = 7777
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: { name: NAME }
@@ -42,7 +53,8 @@ spec:
           image: IMAGE
           args: ARGS
           env: [{ name: PGDATA, value: FOLDER }]
-          volumeMounts: [{ name: data, mountPath: MOUNT }]
+          volumeMounts: [{ name: data, mountPath: MOUNT }, { name: settings, mountPath: /etc/settings }]
+      volumes: [{ name: settings, configMap: { name: NAME-settings } }]
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:

@@ -13,15 +13,21 @@ begin_life backups "$@"
 space=life
 
 . "$here/old.sh"
-pods=0
-[ "$engine" != mysql ] || pods=01 # a replica, too
+with_server=0
+[ "$engine" != mysql ] || with_server=01 # a replica, too
+
+# The old server reads a file that is mounted, as the pages of the official images show it.
+case $engine in
+  postgres) with_file=${args/, /, \"-c\", \"config_file=/etc/settings/postgresql.conf\", } setting="SELECT setting FROM pg_settings WHERE name = 'lock_timeout'" ;;
+  *) with_file=${args/, /, \"--defaults-extra-file=/etc/settings/my.cnf\", } setting='SELECT @@GLOBAL.wait_timeout' ;;
+esac
 
 ctl() { inside exec old-0 -c regent-agent -- /regentctl "$@"; }
 members() { [ "$(ctl list -o json | jq '[.members[] | select(.role == "primary" or (.role == "replica" and .why_not == ""))] | length')" = "$1" ]; }
 
 play() {
   kubectl create namespace "$space" >/dev/null
-  manifest old "$first" '' '' | inside apply -f - >/dev/null
+  args=$with_file manifest old "$first" '' '' | inside apply -f - >/dev/null
   within 60 'the old server' as_owner old-0 'SELECT 1'
   [ "$engine" != mysql ] || with_gtids old-0
   if [ "$engine" = postgres ]; then
@@ -67,13 +73,15 @@ play() {
   inside scale statefulset old --replicas 3 >/dev/null
   within 120 'three members' members 3
   [ "$engine" != mysql ] || inside logs old-1 -c regent-adopt | grep -q 'before-regent' || { look; fail 'the old replica was not set aside'; }
+  [ "$(as_app old-2 "$port" "$setting")" = 7777 ] || fail 'a new member lacks what the mounted file says'
   took 'three members'
   # The kubelet brings a Secret within a minute or two.
   within 240 'a first backup, and the log behind it' ctl backup status
+  within 120 'a first base' bases 1
   took 'restorable'
   # One that is being made is refused another.
   within 120 'a backup by request' ctl backup now
-  within 120 'a second backup' second_backup
+  within 120 'a second backup' bases 2
   took 'a second backup, by request'
 
   as_app old-0 6001 'INSERT INTO orders VALUES (4)'
@@ -105,7 +113,7 @@ play() {
   inside delete statefulset new >/dev/null
   as_app old-0 6001 'CREATE TABLE orders (id int PRIMARY KEY)'
   as_app old-0 6001 'INSERT INTO orders VALUES (7)'
-  [ "$(ctl list -o json | jq -r '.members[] | select(.role == "primary") | .name')" = old-0 ] || ctl switchover --to old-0
+  [ "$(ctl list -o json | jq -r '.members[] | select(.role == "primary") | .name')" = old-0 ] || ctl switchover --to old-0 --yes
   inside scale statefulset old --replicas 1 >/dev/null
   within 120 'one member' members 1
   template old '{"annotations":{"regent.dev/existing-data":"return"}}'
@@ -119,6 +127,6 @@ without_regent() { [ "$(inside get pod old-0 -o jsonpath='{.spec.initContainers[
 refused() { inside get pod old-0 -o json | jq -r '.status.initContainerStatuses[]? | .state.terminated.message?, .lastState.terminated.message?' | grep -q "$1"; }
 given_back() { inside get pod old-0 -o jsonpath='{.spec.initContainers[*].name} {.status.phase}' | grep -q 'regent-return.* Running' && rows old-0 "$port" 1; }
 says_secret() { ! ctl backup status && grep -q 'is the Secret there' "$state/log/$name.said"; }
-second_backup() { [ "$(ctl backup list -o json | jq '.bases | length')" -ge 2 ]; }
+bases() { [ "$(ctl backup list -o json | jq '.bases | length')" -ge "$1" ]; }
 
 live "$space"

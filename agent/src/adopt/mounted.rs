@@ -6,6 +6,7 @@ use std::process::Command;
 
 use regent_core::EngineKind;
 
+use super::once_more::command_of;
 use crate::config::Config;
 use crate::record_file::replace;
 
@@ -26,8 +27,8 @@ pub(super) fn news(config: &Config) -> Vec<String> {
 }
 
 /// As the server would read them; `None` where it does not tell (PostgreSQL).
-fn said(config: &Config) -> Option<String> {
-    let words = config.supervisor.as_ref().filter(|_| config.engine != EngineKind::Postgres)?.command.as_slice();
+pub(super) fn said(config: &Config) -> Option<String> {
+    let words = command_of(config).ok().filter(|_| config.engine != EngineKind::Postgres)?;
     let (program, first) = words.split_first()?;
     // Behind these it must be the first.
     let files = first.iter().take_while(|word| word.starts_with("--defaults"));

@@ -12,8 +12,9 @@ use regent_core::EngineKind;
 use regent_engine::{EngineError, Fault};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{old_server, rules};
+use super::{mounted, old_server, rules};
 use crate::config::Config;
+use crate::kubernetes;
 
 /// The rules for clients with which the old server of PostgreSQL starts; with people's own it might not.
 const FOR_US: &str = "local all all trust\n";
@@ -35,12 +36,28 @@ pub(super) struct OnceMore {
     rules: Option<PathBuf>,
 }
 
+/// The program of the pod's old server, and those of its arguments that come first.
+pub(super) fn command_of(config: &Config) -> anyhow::Result<Vec<String>> {
+    let program = config.supervisor.iter().flat_map(|supervisor| supervisor.command.iter().cloned());
+    Ok(program.chain(kubernetes::old_arguments()?).collect())
+}
+
+/// The name that the server's pid file had by these `options`: MariaDB names a binary log after it that has no name of its own.
+fn pid_file(options: &str, host: &str) -> String {
+    let last = |wanted: &str| {
+        let all = options.split_whitespace().filter_map(|option| option.strip_prefix("--")?.split_once('='));
+        all.rev().find(|(name, _)| name.replace('_', "-") == wanted).map(|(_, value)| value)
+    };
+    let given = last("pid-file").and_then(|path| path.rsplit('/').next());
+    given.map_or_else(|| format!("{}.pid", last("log-basename").unwrap_or(host)), str::to_owned)
+}
+
 // === impl OnceMore ===
 
 impl OnceMore {
     pub(super) fn start(config: &Config, data: &Path) -> anyhow::Result<Self> {
         let database = config.database.as_ref().context("a witness has no database")?;
-        let words = config.supervisor.as_ref().map(|supervisor| supervisor.command.as_slice()).unwrap_or_default();
+        let words = command_of(config)?;
         let Some((program, first)) = words.split_first() else { bail!("the pod does not say which program its server is") };
         let folder = database.run_dir.with_file_name("old");
         fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
@@ -71,10 +88,14 @@ impl OnceMore {
             command.arg("-D").arg(data);
             command.args(given.chain(own).chain(alone).flat_map(|setting| ["-c".to_owned(), setting]));
         } else {
+            let options = [mounted::said(config).unwrap_or_default(), first.join(" ")]
+                .into_iter()
+                .chain(given.clone().map(|one| format!("--{one}")));
+            let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
             let own = [
                 format!("datadir={}", data.display()),
                 format!("socket={}", folder.join("old.sock").display()),
-                format!("pid-file={}", folder.join("old.pid").display()),
+                format!("pid-file={}", folder.join(pid_file(&options.collect::<Vec<_>>().join(" "), &host)).display()),
                 "skip-networking".to_owned(),
                 "loose-skip-slave-start".to_owned(),
                 "loose-skip-replica-start".to_owned(),
@@ -174,4 +195,15 @@ fn close_to_group(data: &Path) -> anyhow::Result<()> {
         fs::set_permissions(data, closed).with_context(|| format!("cannot close {} to its group", data.display()))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pid_file_keeps_its_name_for_the_sake_of_the_binary_log() {
+        let options = ["--log-bin", "--log-basename=db", "--pid-file=/a.pid --log-basename=db --pid_file=/run/mysqld/mysqld.pid"];
+        assert_eq!(options.map(|options| pid_file(options, "old-0")), ["old-0.pid", "db.pid", "mysqld.pid"]);
+    }
 }

@@ -102,6 +102,14 @@ pub(crate) fn is_first_pod() -> anyhow::Result<bool> {
     Ok(read()?.ordinal == 0)
 }
 
+/// The arguments that this pod's server had before Regent, where its settings do not say them all.
+///
+/// # Errors
+/// The environment is none of a pod.
+pub(crate) fn old_arguments() -> anyhow::Result<Vec<String>> {
+    Ok(read()?.old_arguments)
+}
+
 /// Whether anybody has founded the cluster. A record that the controller has still to make says no.
 ///
 /// # Errors

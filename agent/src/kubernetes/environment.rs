@@ -70,6 +70,8 @@ pub(super) struct Environment {
     verify_percent: f64,
     /// The server's program, where its container's image has it.
     command: Vec<String>,
+    /// Of the server that is adopted, where its settings do not say them all.
+    pub(super) old_arguments: Vec<String>,
     /// See [`crate::config::Config::backup`]; told to the process that makes them alone.
     backup: Option<Backup>,
 }
@@ -119,6 +121,7 @@ impl Environment {
             proxies_sync_seconds: reader.parsed("REGENT_PROXIES_SYNC_SECONDS", Some("1"), 1),
             verify_percent: reader.parsed("REGENT_VERIFY_PERCENT", Some("2"), default_verify_percent()),
             command: reader.json("REGENT_SERVER_COMMAND"),
+            old_arguments: reader.json("REGENT_OLD_ARGUMENTS"),
             backup: reader.json("REGENT_BACKUP"),
         };
         if reader.problems.is_empty() { Ok(environment) } else { Err(EnvironmentError(reader.problems)) }

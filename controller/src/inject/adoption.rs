@@ -46,6 +46,16 @@ pub(crate) fn of_several(request: &Value) -> Option<Refusal> {
     (replicas > 1).then_some(Refusal::SeveralServers { wish, replicas })
 }
 
+/// What is said of arguments that only the old server gets.
+pub(crate) fn of_owned(adoption: Option<Adoption>, owned: &[String]) -> Option<String> {
+    (adoption == Some(Adoption::Adopt) && !owned.is_empty()).then(|| {
+        format!(
+            "the arguments {} are Regent's own, and count for the old server alone: remove them with the annotation",
+            owned.join(", ")
+        )
+    })
+}
+
 /// Whether the data go back in this pod, and its own server starts afterwards.
 pub(crate) fn is_given_back(spec: &PodSpec) -> bool {
     spec.init_containers.iter().flatten().any(|container| container.name == beside::RETURN)

@@ -67,7 +67,13 @@ pub(crate) fn add(spec: &mut Value, facts: &Facts) {
         restore(spec, facts, origin);
     }
     let of_old_data = match facts.adoption {
-        Some(Adoption::Adopt) => with_notes(beside(spec, facts, ADOPT, &json!([REGENT, "adopt", "--kubernetes"]))),
+        Some(Adoption::Adopt) => {
+            let mut made = with_notes(beside(spec, facts, ADOPT, &json!([REGENT, "adopt", "--kubernetes"])));
+            if !facts.old_arguments.is_empty() {
+                set(&mut made, "REGENT_OLD_ARGUMENTS", &json!(facts.old_arguments).to_string());
+            }
+            made
+        }
         Some(Adoption::Return) => {
             beside(spec, facts, RETURN, &json!([REGENT, "adopt", "--kubernetes", "--undo", "--only-primary"]))
         }

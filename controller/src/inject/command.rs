@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Container;
 use regent_core::EngineKind;
+use regent_core::server_settings::{BadServerSetting, check_value};
 
 use super::expansion::{Hidden, Variables};
 use super::images::KnownImage;
@@ -19,6 +20,8 @@ pub(crate) struct Server {
     pub(crate) program: Vec<String>,
     /// Settings of the server, by name.
     pub(crate) settings: BTreeMap<String, String>,
+    /// All arguments, as they were written.
+    pub(crate) arguments: Vec<String>,
     /// The data directory that the arguments name.
     pub(crate) data_dir: Option<String>,
     /// The port that the arguments name.
@@ -60,6 +63,7 @@ pub(crate) fn server(
     };
     let mut server = read.ok_or_else(unknown)?;
     server.program = vec![program.to_owned()];
+    server.arguments = words.into_iter().map(str::to_owned).collect();
     Ok(server)
 }
 
@@ -112,6 +116,13 @@ fn postgres(words: &[&str]) -> Option<Server> {
 // === impl Server ===
 
 impl Server {
+    /// Leaves out the settings that are Regent's own, and tells their names: a server that is adopted had every right to them.
+    pub(crate) fn leave_out_owned(&mut self, engine: EngineKind) -> Vec<String> {
+        let is_owned =
+            |name: &String, value: &mut String| matches!(check_value(engine, name, value), Err(BadServerSetting::Owned(_)));
+        self.settings.extract_if(.., is_owned).map(|(name, _)| name).collect()
+    }
+
     fn take(&mut self, name: &str, value: String) -> Option<()> {
         match name {
             "datadir" | "data_directory" => self.data_dir = Some(value.trim_end_matches('/').to_owned()),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use regent_core::{EngineKind, server_settings};
 
-use super::adoption::Adoption;
+use super::adoption::{self, Adoption};
 use super::annotations::{Annotations, Repoint, SlicePort};
 use super::backup::Backups;
 use super::command;
@@ -69,6 +69,8 @@ pub struct Facts {
     pub leaves_data: bool,
     /// Whether the cluster begins with such a database, or gives it back.
     pub(crate) adoption: Option<Adoption>,
+    /// Arguments of the server that is adopted, where its settings do not say them all.
+    pub(crate) old_arguments: Vec<String>,
     /// Its user.
     pub account: Account,
     /// The agent's.
@@ -124,7 +126,8 @@ impl Facts {
         let engine = annotations.engine.or_else(|| known.map(|known| known.engine)).ok_or_else(|| unknown_image(container))?;
         // A known image of another engine says nothing about this one.
         let known = known.filter(|known| known.engine == engine);
-        let server = command::server(known, annotations.entrypoint.as_deref(), engine, container)?;
+        let mut server = command::server(known, annotations.entrypoint.as_deref(), engine, container)?;
+        let owned = if annotations.adoption.is_some() { server.leave_out_owned(engine) } else { Vec::new() };
         let port = annotations.port.or(server.port).unwrap_or_else(|| default_port(engine));
         check_ports(spec, place, engine, port)?;
         let place_of_data = annotations.data_dir.clone().or(server.data_dir).or_else(|| pgdata(container, engine));
@@ -151,6 +154,7 @@ impl Facts {
         // Pods had them before anybody asked.
         let left_out = settings.iter().filter_map(|(name, value)| server_settings::check_run(engine, name, value).err());
         warnings.extend(left_out.map(|runs| format!("this does not count: {runs}")));
+        warnings.extend(adoption::of_owned(annotations.adoption, &owned));
         if data.folder.is_none() && !annotations.leaves_data {
             warnings.push(HIDDEN_FOLDER.to_owned());
         }
@@ -164,6 +168,7 @@ impl Facts {
             data,
             leaves_data: annotations.leaves_data,
             adoption: annotations.adoption,
+            old_arguments: if owned.is_empty() { Vec::new() } else { server.arguments },
             account,
             agent_user,
             settings: annotations.settings,

@@ -538,3 +538,25 @@ fn the_gate_that_keeps_a_pod_from_running_without_regent_goes_and_others_stay() 
     pod["spec"]["schedulingGates"] = json!([{ "name": "regent.dev/inject" }, { "name": "quota.example.com/wait" }]);
     assert_eq!(injected(&pod)["spec"]["schedulingGates"], json!([{ "name": "quota.example.com/wait" }]));
 }
+
+#[test]
+fn a_server_that_is_adopted_keeps_the_arguments_that_are_regents_own_and_nobody_else_gets_them() {
+    let table = [
+        ("postgres:17", "/var/lib/postgresql/data", json!(["-c", "config_file=/etc/pg/postgresql.conf", "-N", "200"])),
+        ("mysql:8.4", "/var/lib/mysql", json!(["--defaults-file=/etc/db/my.cnf", "--log-bin", "--max-connections=200"])),
+    ];
+    for (image, mount, args) in table {
+        let mut before = pod(image, mount);
+        before["spec"]["containers"][0]["args"] = args.clone();
+        assert!(inject(&before, KNOWN, &options()).is_err(), "a new cluster would not do what they say");
+        before["metadata"]["annotations"] = json!({ "regent.dev/existing-data": "adopt" });
+        let injection = inject(&before, KNOWN, &options()).unwrap();
+        assert!(injection.warnings.iter().any(|text| text.contains("_file") && text.contains("old server alone")), "{image}");
+        let after = apply(&before, &injection);
+        let adopts = after["spec"]["initContainers"].as_array().unwrap().iter().find(|first| first["name"] == "regent-adopt");
+        assert_eq!(env(adopts.unwrap(), "REGENT_OLD_ARGUMENTS")["value"], args.to_string());
+        assert_eq!(env(agent(&after), "REGENT_SERVER_SETTINGS")["value"], r#"{"max_connections":"200"}"#);
+        before["metadata"]["annotations"] = json!({ "regent.dev/existing-data": "return" });
+        assert_eq!(injected(&before)["spec"]["containers"][0]["args"], args);
+    }
+}
