@@ -49,6 +49,9 @@ pub struct Member {
     pub volume: Option<VolumeView>,
 }
 
+/// How agents begin to say that a member is not heard.
+const SILENT: &str = "silent";
+
 /// What the label of a pod shall say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -110,6 +113,10 @@ impl View {
         let (_, mut best) = answers.into_iter().max_by_key(leads)?;
         for member in &mut best.members {
             member.volume = volumes.get(&member.name).copied().flatten();
+            // Agents tell what it said last, for as long as it is away.
+            if member.state == "streaming" && member.why_not.starts_with(SILENT) {
+                SILENT.clone_into(&mut member.state);
+            }
         }
         Some(best)
     }
@@ -255,5 +262,13 @@ mod tests {
         assert_eq!(view(10, Some(10)).leaving("db", 0, 0), Leaving::Nobody);
         assert!(matches!(view(20, Some(10)).leaving("db", 0, 3), Leaving::Later(_)));
         assert!(matches!(view(10, None).leaving("db", 0, 3), Leaving::Later(_)));
+    }
+
+    #[test]
+    fn a_replica_that_nobody_hears_does_not_stream_whatever_it_said_last() {
+        let member = |why_not: &str| Member { state: "streaming".to_owned(), why_not: why_not.to_owned(), ..Member::default() };
+        let told = View { members: vec![member(""), member("silent for 9000 ms; ")], ..View::default() };
+        let view = View::of_all(vec![("db-0".to_owned(), told)]).unwrap();
+        assert_eq!([0, 1].map(|place| view.members[place].state.as_str()), ["streaming", SILENT]);
     }
 }
