@@ -73,7 +73,9 @@ play() {
   within 420 'three copies of the new data' three 18
   annotate restore=done/2
   within 120 'pods without the old programs' lets_go
-  within 420 'that all is as wanted' object '.status | .upgrade == null and all(.conditions[]; .status == "True")'
+  # Its volumes are folders on this machine's disk, which may be nearly full: nothing else may be said.
+  within 420 'that all is as wanted' object '.status | (.says | . == "" or startswith("the volume of ")) and .copies == "3/3"
+    and .upgrade == null and all(.conditions[]; .status == "True")'
   took 'upgraded again, and the old data let go'
 }
 

@@ -55,11 +55,13 @@ pub(super) async fn follow<'a>(old: &OldServer<'a>) -> Result<Option<OldServer<'
 /// has written.
 pub(super) async fn play(old: &OldServer<'_>, mut replica: OldServer<'_>, filled: Duration) -> Result<()> {
     let (here, until) = (replica.way()?, Instant::now() + FOLLOWS + filled * 3);
-    let rows = "SELECT MAX(id) FROM shop.orders";
-    let all = old.way()?.texts(rows).await?;
-    while here.texts(rows).await.ok().as_ref() != Some(&all) {
-        ensure!(Instant::now() < until, "it does not follow");
-        tokio::time::sleep(Duration::from_millis(100)).await;
+    // Millions of rows are counted when the last one is there.
+    for question in ["SELECT MAX(id) FROM shop.orders", "SELECT COUNT(*) FROM shop.orders"] {
+        let all = old.way()?.texts(question).await?;
+        while here.texts(question).await.ok().as_ref() != Some(&all) {
+            ensure!(Instant::now() < until, "it does not follow");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
     }
     let aside = |more: &[&str]| {
         let output = regent_of(old.cluster, SECOND, &[&["--from", replica.data(), "--set-aside"], more].concat())?;
