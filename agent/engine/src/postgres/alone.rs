@@ -21,7 +21,7 @@ use crate::types::{Donor, SyncRule};
 /// The supervisor answers within this.
 const ANSWER: Duration = Duration::from_secs(3);
 
-/// Every table whose work are in the WAL, with the parts of large values, which lie in tables of their own.
+/// Every table whose pages are in the WAL, with the parts of large values, which lie in tables of their own.
 const TABLES: &str = "\
     SELECT format('%I.%I', n.nspname, c.relname) AS name FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.relkind IN ('r', 'm', 't') AND c.relpersistence = 'p' AND c.relispopulated ORDER BY c.relpages DESC, c.oid";
