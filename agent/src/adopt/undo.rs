@@ -72,6 +72,9 @@ pub(super) async fn run(args: &AdoptArgs, mut config: Config, me: MemberId, mut 
     println!("The old data are in {} again, as the old server wants them.", journal.from.display());
     match &journal.unit {
         Some(unit) => println!("Start it: systemctl enable --now {unit}"),
+        None if journal.runs_again() => {
+            println!("It still runs. If the adoption had told it to stop, it ends by itself: start it as ever then.");
+        }
         None => println!("Start the old server as ever."),
     }
     if has_served {

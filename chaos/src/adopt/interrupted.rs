@@ -38,9 +38,9 @@ pub(super) async fn play(cluster: &Cluster, old: &mut OldServer<'_>, before: &Sn
             adopt(cluster, &["--from", old.data(), "--stop"]).with_context(context)?;
         }
         adopt(cluster, &["--undo"]).with_context(context)?;
-        if !old.runs()? {
-            old.start().await.with_context(context)?;
-        }
+        // The command may have told it to stop just before it was killed: then it runs, but not for long.
+        old.stop().await.with_context(context)?;
+        old.start().await.with_context(context)?;
         before.compare(&old.snapshot().await?, true).with_context(context)?;
     }
     Ok(())

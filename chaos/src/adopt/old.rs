@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use regent_core::EngineKind;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::snapshot::{Snapshot, Way};
 use super::{FIRST, family, postgres};
 use crate::cluster::{Cluster, Source};
 
-/// Until it answers.
+/// Until it answers, or has ended.
 const STARTS: Duration = Duration::from_secs(60);
 /// The servers' user.
 const USER: Option<u32> = Some(999);
@@ -118,6 +119,21 @@ impl<'a> OldServer<'a> {
             if Instant::now() > until {
                 bail!("the old server does not answer");
             }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Ok(())
+    }
+
+    /// Ends in order, if it runs.
+    pub(super) async fn stop(&mut self) -> Result<()> {
+        // PostgreSQL would wait for its clients to leave.
+        let signal = if self.cluster.engine() == EngineKind::Postgres { Signal::INT } else { Signal::TERM };
+        if let (true, Some(child)) = (self.runs()?, &self.child) {
+            kill_process(Pid::from_child(child), signal).context("stop the old server")?;
+        }
+        let until = Instant::now() + STARTS;
+        while self.runs()? {
+            ensure!(Instant::now() < until, "the old server does not stop");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         Ok(())
