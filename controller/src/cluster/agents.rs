@@ -61,7 +61,7 @@ pub enum AgentError {
 /// # Errors
 /// See [`AgentError`].
 pub async fn view(host: IpAddr, port: u16, trust: &Trust) -> Result<View, AgentError> {
-    read(host, port, trust, "/cluster").await
+    read(host, port, trust, "/cluster").await.map(View::as_heard)
 }
 
 /// How the backups are, as the agent at this address knows it: that of the primary knows all.

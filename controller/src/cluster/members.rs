@@ -100,6 +100,16 @@ impl Member {
 // === impl View ===
 
 impl View {
+    /// Without the last words of replicas that nobody hears: agents tell those for as long as one is away.
+    #[must_use]
+    pub fn as_heard(mut self) -> Self {
+        let is_away = |member: &&mut Member| member.state == "streaming" && member.why_not.starts_with(SILENT);
+        for member in self.members.iter_mut().filter(is_away) {
+            SILENT.clone_into(&mut member.state);
+        }
+        self
+    }
+
     /// Of the answers of several agents, each with its pod: the leader's, else that of one who knows a leader. Each knows its own volume.
     #[must_use]
     pub fn of_all(answers: Vec<(String, Self)>) -> Option<Self> {
@@ -113,10 +123,6 @@ impl View {
         let (_, mut best) = answers.into_iter().max_by_key(leads)?;
         for member in &mut best.members {
             member.volume = volumes.get(&member.name).copied().flatten();
-            // Agents tell what it said last, for as long as it is away.
-            if member.state == "streaming" && member.why_not.starts_with(SILENT) {
-                SILENT.clone_into(&mut member.state);
-            }
         }
         Some(best)
     }
@@ -268,7 +274,7 @@ mod tests {
     fn a_replica_that_nobody_hears_does_not_stream_whatever_it_said_last() {
         let member = |why_not: &str| Member { state: "streaming".to_owned(), why_not: why_not.to_owned(), ..Member::default() };
         let told = View { members: vec![member(""), member("silent for 9000 ms; ")], ..View::default() };
-        let view = View::of_all(vec![("db-0".to_owned(), told)]).unwrap();
+        let view = told.as_heard();
         assert_eq!([0, 1].map(|place| view.members[place].state.as_str()), ["streaming", SILENT]);
     }
 }
