@@ -81,6 +81,9 @@ pub struct Heritage {
     /// Whether it has loaded the plugin by which others clone it (MySQL). Nobody knows before whether it can.
     #[serde(skip)]
     pub gives_clones: bool,
+    /// Whether it is dumped whatever the members are: it is managed, or has no GTIDs (MySQL).
+    #[serde(skip)]
+    pub is_dumped: bool,
 }
 
 /// How much a server holds, as far as it can tell: to be compared with what its replicas hold.

@@ -22,6 +22,11 @@ const LOOK_AGAIN: Duration = Duration::from_secs(2);
 /// Room beside the rows themselves: redo log, undo growth. Bytes.
 const SPARE: u64 = 256 << 20;
 
+/// Tables of the database `mysql` that describe one server, or come as statements. All others come along: accounts, time zones, and those
+/// that people or a provider have made there, whose changes are in the log.
+pub(crate) const STAY_BEHIND: &str = "^((general|slow)_log.*|(gtid|help|ndb|replication|slave|spider|wsrep)_.*|(engine|server)_cost|\
+    (innodb_index|innodb_table|column|index|table)_stats|event|proc|host|transaction_registry)$";
+
 /// The versions of the member's own program and of the server outside, which says `outside`; `None` where one does not tell.
 ///
 /// # Errors
@@ -78,15 +83,12 @@ pub(crate) async fn size(session: &mut Session, call: &Call, kind: EngineKind) -
     Ok(session.row(call, &sql).await?.and_then(|row| row.number("bytes")).unwrap_or(0))
 }
 
-/// Which databases are dumped: the server's own first, of which only `system_tables` come along, then all but those of `left_out`. Both
-/// are lists as SQL has them.
-pub(crate) async fn what(
-    session: &mut Session,
-    call: &Call,
-    (system_tables, left_out): (&str, &str),
-) -> Result<Vec<String>, EngineError> {
+/// Which databases are dumped: the server's own first, without [`STAY_BEHIND`], then all but those of `left_out`, a list as SQL has it.
+pub(crate) async fn what(session: &mut Session, call: &Call, left_out: &str) -> Result<Vec<String>, EngineError> {
+    // MariaDB's `user` is a view.
     let others = format!(
-        "SELECT TABLE_NAME AS name FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'mysql' AND TABLE_NAME NOT IN {system_tables}"
+        "SELECT TABLE_NAME AS name FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'mysql' \
+         AND (TABLE_TYPE = 'VIEW' OR TABLE_NAME REGEXP '{STAY_BEHIND}')"
     );
     let databases = format!("SELECT SCHEMA_NAME AS name FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {left_out}");
     let mut args: Vec<String> =

@@ -14,6 +14,7 @@
 mod accounts;
 mod adopt;
 mod alone;
+mod by_position;
 mod copy_watch;
 mod donor_relay;
 mod dump;
@@ -22,6 +23,7 @@ mod gate;
 mod greeting;
 mod hand_on;
 mod hash;
+mod log_place;
 mod logins;
 mod outside;
 mod part;
@@ -32,7 +34,9 @@ mod reclone;
 mod replica;
 mod settings;
 mod state;
+mod stillness;
 mod sync_set;
+mod unbound;
 mod xa;
 
 use std::collections::BTreeSet;

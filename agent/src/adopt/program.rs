@@ -74,7 +74,7 @@ fn judge(engine: EngineKind, program: &str, said: &str, heritage: &Heritage, get
                 _ => "install the same version; or upgrade the old server first, as its manual says",
             },
         ));
-    } else if !new.clones(old) {
+    } else if !new.clones(old) || heritage.is_dumped {
         all.extend(heritage.of_a_dump.iter().cloned());
     } else if !heritage.gives_clones {
         let told = |finding: &Finding| {

@@ -117,10 +117,12 @@ impl Facts {
         let target = Target::new("localhost", 3306, &access.user, &access.password).without_tls().by_socket(&socket);
         let mut session = target.connect(&call).await.map_err(|failed| closed(failed.error, &access.user))?;
         let mut bare = target.bare().connect(&call).await?;
-        Self::ask(kind, &mut session, &mut bare, call).await
+        let facts = Self::ask(kind, &mut session, &mut bare, call).await?;
+        let prepared = Asker { session: &mut session, call }.rows("XA RECOVER").await?.len() as u64;
+        Ok(Self { prepared, ..facts })
     }
 
-    /// The same by any sessions; `bare` has set nothing.
+    /// The same by any sessions, but for prepared transactions, which a server that goes on decides; `bare` has set nothing.
     pub(super) async fn ask(
         kind: EngineKind,
         session: &mut Session,
@@ -190,7 +192,7 @@ impl Facts {
             floats: asker.names(&floats).await?,
             outside: asker.names(pick(MYSQL_OUTSIDE, MARIADB_OUTSIDE)).await?,
             encrypted: asker.names(pick(MYSQL_ENCRYPTED, MARIADB_ENCRYPTED)).await?,
-            prepared: asker.rows("XA RECOVER").await?.len() as u64,
+            prepared: 0,
             sources,
             receives,
             gtids,

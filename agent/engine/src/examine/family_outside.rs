@@ -13,6 +13,7 @@ use super::family_settings::Settings;
 use super::{Examined, Finding, Heritage};
 use crate::config::Config;
 use crate::error::EngineError;
+use crate::my_rights::Rights;
 use crate::my_session::{Call, Target};
 use crate::outside::Place;
 
@@ -29,9 +30,9 @@ const OF_THE_DUMP: [(&str, &str); 2] = [("innodb_page_size", "16384"), ("lower_c
 /// MariaDB's old server is no member, and may be older than any: it need only have what the dump and its closing ask for.
 const OLDEST_DUMPED: Version = Version(10, 5, 0);
 
-const NO_GTIDS: &str = "while it runs, one after the other: SET PERSIST enforce_gtid_consistency = WARN; look at its log for some days, and \
-    mend what it names; SET PERSIST enforce_gtid_consistency = ON; SET PERSIST gtid_mode = OFF_PERMISSIVE; \
-    SET PERSIST gtid_mode = ON_PERMISSIVE; once SHOW STATUS LIKE 'Ongoing_anonymous_transaction_count' is 0: SET PERSIST gtid_mode = ON";
+const NO_GTIDS: &str = "members enforce what GTIDs need: SET PERSIST enforce_gtid_consistency = WARN there, and mend what its log names. \
+    With GTIDs a member that is away at the take-over needs no new copy: enforce_gtid_consistency = ON, then gtid_mode = OFF_PERMISSIVE, \
+    ON_PERMISSIVE and, once Ongoing_anonymous_transaction_count is 0, ON; all while it runs";
 
 /// Asks everything; `ours`: the accounts of Regent's are those of this cluster, made before.
 pub(crate) async fn examine(
@@ -44,6 +45,14 @@ pub(crate) async fn examine(
 ) -> Result<Examined, EngineError> {
     let call = Call::new("ask the server outside", Duration::from_secs(300));
     let mut session = target.connect(&call).await?;
+    // At another site it is the account of people's that Regent has made: its agents do what that may not.
+    let rights = Some(Rights::ask(&mut session, &call).await?).filter(|rights| rights.is_limited() && !place.is_site);
+    let remedy = "GRANT them to it ON *.*, by the provider's first account";
+    let lacks = rights.as_ref().map(|rights| rights.lacks(kind)).unwrap_or_default();
+    if let Some(lacks) = Finding::about(true, &lacks, "the login lacks rights by which members copy and receive", remedy) {
+        // What it does not see cannot be judged.
+        return Ok(Examined { findings: vec![lacks], ..Examined::default() });
+    }
     let mut bare = target.clone().bare().connect(&call).await?;
     let mut facts = Facts::ask(kind, &mut session, &mut bare, call).await?;
     if place.closed_by_hand {
@@ -61,10 +70,27 @@ pub(crate) async fn examine(
         version: facts.variable("version").to_owned(),
         settings: settings.come,
         gives_clones: facts.plugins.iter().any(|plugin| plugin.name.eq_ignore_ascii_case("clone")),
+        is_dumped: kind == EngineKind::Mysql && (rights.is_some() || !facts.is_on("gtid_mode")),
         of_a_dump: if kind == EngineKind::Mysql { of_mysqls_dump(&facts, config) } else { Vec::new() },
         ..Heritage::default()
     };
-    Ok(Examined { findings: judge(kind, &facts, config, members, ours || place.is_site), holds, heritage })
+    let mut findings = judge(kind, &facts, config, members, ours || place.is_site);
+    findings.extend(rights.map(|_| of_a_managed_one(place.closed_by_hand)));
+    Ok(Examined { findings, holds, heritage })
+}
+
+fn of_a_managed_one(closed_by_hand: bool) -> Finding {
+    let what = "the login has no SUPER, as with a managed database";
+    match closed_by_hand {
+        true => Finding::tell(
+            format!("{what}: the members' accounts are made in its binary log, and the first copy is a dump"),
+            "have the provider keep binary logs for longer than that takes",
+        ),
+        false => Finding::refuse(
+            format!("{what}, and cannot close it"),
+            "say `closed_by_hand: true` in `move_in`, or name a login that may do everything",
+        ),
+    }
 }
 
 fn judge(kind: EngineKind, facts: &Facts, config: &Config, members: &[MemberId], ours: bool) -> Vec<Finding> {
@@ -169,7 +195,7 @@ fn floats(facts: &Facts) -> Option<Finding> {
 fn of_mysql(facts: &Facts, members: &[MemberId]) -> Vec<Finding> {
     let (mode, server_id) = (facts.variable("gtid_mode"), facts.variable("server_id"));
     let no_gtids = (facts.is_on("log_bin") && !mode.eq_ignore_ascii_case("ON"))
-        .then(|| Finding::refuse(format!("its transactions have no GTIDs (gtid_mode={mode})"), NO_GTIDS));
+        .then(|| Finding::tell(format!("members follow it by file and position, as gtid_mode is {mode}"), NO_GTIDS));
     let same = (server_id == "0" || members.iter().any(|member| member.0.to_string() == server_id)).then(|| {
         Finding::refuse(
             format!("its server id is {server_id}, as a member's would be"),
@@ -223,7 +249,6 @@ mod tests {
         assert_eq!(said(&[]), []);
         for (name, value, words) in [
             ("log_bin", "OFF", "no binary log"),
-            ("gtid_mode", "OFF", "no GTIDs"),
             ("binlog_format", "MIXED", "statements"),
             ("read_only", "ON", "no writes"),
             ("server_id", "1", "server id is 1"),
@@ -292,5 +317,12 @@ mod tests {
             let all = said(&[(name, value)], at_run_time);
             assert!(all.len() == 1 && all[0].refuses && all[0].what.contains(words) && !all[0].remedy.is_empty(), "{all:?}");
         }
+    }
+
+    #[test]
+    fn a_server_without_gtids_is_followed_and_a_managed_one_is_closed_by_people() {
+        let said = judge(MYSQL, &facts(&[("gtid_mode", "OFF_PERMISSIVE")]), &config(&[]), &[], false);
+        assert!(said.len() == 1 && !said[0].refuses && said[0].what.contains("by file and position"), "{said:?}");
+        assert!(of_a_managed_one(false).refuses && !of_a_managed_one(true).refuses);
     }
 }

@@ -80,6 +80,16 @@ pub(super) fn admit_member_everywhere(config: &Config, member: MemberId) -> Stri
     format!("DROP USER IF EXISTS {names};\n{}", admit_member(config, member))
 }
 
+/// The same by a login that may not write to the server's own tables; in its history, where it changes nothing for who has them.
+pub(super) fn admit_member_by_statements(config: &Config, member: MemberId) -> String {
+    let login = by_hash(&config.replication_password);
+    let account = |acknowledges| {
+        let name = format!("{}@'%'", literal(&receiver_account(member, acknowledges)));
+        format!("CREATE USER IF NOT EXISTS {name} {login} PASSWORD EXPIRE NEVER;\nGRANT REPLICATION SLAVE ON *.* TO {name};\n")
+    };
+    [true, false].map(account).concat()
+}
+
 /// Keeps a member's receiver out (`LOCK`), or lets it in again (`UNLOCK`). Its password stays unsaid: a policy that came later may refuse
 /// it.
 pub(super) fn set_lock(member: MemberId, lock: &str) -> String {

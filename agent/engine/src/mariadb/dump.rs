@@ -29,9 +29,6 @@ const KIND: EngineKind = EngineKind::Mariadb;
 /// A job that was cancelled has ended within this.
 const ENDS: Duration = Duration::from_secs(30);
 
-/// What comes along of the database `mysql`. Routines, events and triggers come as statements.
-const SYSTEM_TABLES: &str = "('global_priv','db','tables_priv','columns_priv','procs_priv','proxies_priv','roles_mapping','plugin','func',\
-    'servers','time_zone','time_zone_name','time_zone_transition','time_zone_transition_type','time_zone_leap_second')";
 const LEFT_OUT: &str = "('mysql','information_schema','performance_schema','sys','regent')";
 /// Regent's own tables come along from another site: its primaries go on changing their rows, and a copy must have those.
 const LEFT_OUT_OF_SITE: &str = "('mysql','information_schema','performance_schema','sys')";
@@ -85,7 +82,7 @@ pub(super) async fn take(
     let history = versions.filter(|(own, old)| *old < LATER_END && *own >= LATER_END).map(|_| "--update-history".to_owned());
     let bytes = my_dump::size(&mut session, &call, KIND).await?;
     let left_out = if place.is_site { LEFT_OUT_OF_SITE } else { LEFT_OUT };
-    let databases = my_dump::what(&mut session, &call, (SYSTEM_TABLES, left_out)).await?;
+    let databases = my_dump::what(&mut session, &call, left_out).await?;
     let what = history.into_iter().chain(databases).collect();
     drop(session);
     if my_dump::is_there(host, bytes).await? {

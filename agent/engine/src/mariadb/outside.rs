@@ -20,6 +20,7 @@ use crate::error::{EngineError, Fault};
 use crate::examine::{Examined, family_outside};
 use crate::host::Host;
 use crate::my_dump::DOING;
+use crate::my_rights::Rights;
 use crate::my_session::{Call, Kept, Row, Session, SqlError, Target, literal};
 use crate::outside::{Look, Outside, Permit, Place};
 
@@ -47,8 +48,8 @@ const NO_MARK: &str = "DROP TABLE IF EXISTS regent.closed_events; DROP TABLE IF 
 
 const FLOAT: &str = "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME) AS name FROM information_schema.COLUMNS \
     WHERE DATA_TYPE = 'float' AND TABLE_SCHEMA NOT IN ('mysql', 'information_schema', 'performance_schema', 'sys', 'regent') LIMIT 1";
-const TO_DO: &str = "people close it themselves (`move_in.closed_by_hand`): SET GLOBAL read_only = ON, GLOBAL event_scheduler = OFF, \
-    end all of its clients, then take over";
+const TO_DO: &str = "people close it themselves (`move_in.closed_by_hand`): SET GLOBAL read_only = ON, GLOBAL event_scheduler = OFF \
+    (or the same by its provider), end all of its clients, then take over";
 
 /// Accounts, not roles, whom nobody has locked.
 pub(super) const OPEN: &str =
@@ -87,10 +88,7 @@ impl Server {
     pub(super) fn new(config: &Config, place: &Place) -> Self {
         let way = config.wire.way(EngineKind::Mariadb, MemberId::OUTSIDE, &place.host, place.port);
         let target = Target::new(&place.host, place.port, &place.login, &place.password).by(way).only_verified(place.is_site);
-        let looks = Kept::new(target.clone());
-        // What it changes on one server is no history; accounts at another site go to all servers there.
-        let target = if place.is_site { target } else { target.silent() };
-        Self { config: config.clone(), place: place.clone(), looks, target }
+        Self { config: config.clone(), place: place.clone(), looks: Kept::new(target.clone()), target }
     }
 
     fn named(&self, failed: SqlError) -> EngineError {
@@ -102,8 +100,18 @@ impl Server {
         self.target.connect(call).await.map_err(|failed| self.named(failed))
     }
 
+    /// What it changes on one server is no history, if the login may say so: whether it is. Accounts at another site go to all servers there.
+    async fn connect_to_change(&self, call: &Call) -> Result<(Session, bool), EngineError> {
+        let mut session = self.connect(call).await?;
+        let is_logged = self.place.is_site || Rights::ask(&mut session, call).await?.is_limited();
+        if !is_logged {
+            session.run(call, "SET SESSION sql_log_bin = 0").await?;
+        }
+        Ok((session, is_logged))
+    }
+
     async fn change(&self, call: &Call, permit: &dyn Permit) -> Result<Session, EngineError> {
-        let session = self.connect(call).await?;
+        let (session, _) = self.connect_to_change(call).await?;
         match permit.holds().await {
             true => Ok(session),
             false => Err(call.error(Fault::Refused, "another agent decides by now")),
@@ -176,8 +184,12 @@ impl Outside for Server {
 
     async fn admit(&self, members: &[MemberId]) -> Result<(), EngineError> {
         let call = Call::new("make accounts on the server outside", CHANGES);
-        let mut session = self.connect(&call).await?;
-        let admit = if self.place.is_site { accounts::admit_member_everywhere } else { accounts::admit_member };
+        let (mut session, is_logged) = self.connect_to_change(&call).await?;
+        let admit = match (self.place.is_site, is_logged) {
+            (true, _) => accounts::admit_member_everywhere,
+            (false, true) => accounts::admit_member_by_statements,
+            (false, false) => accounts::admit_member,
+        };
         let own: String = members.iter().map(|member| admit(&self.config, *member)).collect();
         if self.place.is_site {
             return Ok(session.run(&call, &own).await?);
@@ -233,6 +245,10 @@ impl Outside for Server {
     async fn close(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError> {
         let call = Call::new("close the server outside", deadline);
         let mut session = self.change(&call, permit).await?;
+        if Rights::ask(&mut session, &call).await?.is_limited() {
+            // Before anything is made there: it would be history.
+            return Err(call.error(Fault::Refused, "the login has no SUPER, and cannot close it: have it stopped"));
+        }
         self.shut(&mut session, &call).await
     }
 
@@ -240,7 +256,11 @@ impl Outside for Server {
     async fn closed(&self, deadline: Duration) -> Result<Position, EngineError> {
         let call = Call::new("see that nobody writes to the server outside", deadline);
         let mut session = self.connect(&call).await?;
-        let others = format!("{OTHERS} AND user <> {}", literal(&self.place.login));
+        let mut others = format!("{OTHERS} AND user <> {}", literal(&self.place.login));
+        if Rights::ask(&mut session, &call).await?.is_limited() {
+            // The provider's own, which nobody can end.
+            others += " AND host NOT REGEXP '^(localhost|127[.]0[.]0[.]1|::1)(:|$)'";
+        }
         let mut last = Row::default();
         // One that logged in just before may be in no list yet; and the first look may be older than the end of writes.
         for _ in 0..2 {
@@ -264,7 +284,7 @@ impl Outside for Server {
     /// A restart has forgotten `read_only`.
     async fn keep_out(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("keep clients out of the old server", deadline);
-        let mut session = self.connect(&call).await?;
+        let (mut session, _) = self.connect_to_change(&call).await?;
         let now = session.row(&call, LOOK).await?.unwrap_or_default();
         if now.flag("closed") && (!now.flag("shut") || now.flag("events")) {
             session.run(&call, "SET GLOBAL read_only = ON").await?;

@@ -9,7 +9,8 @@ use crate::my_session::{Call, Row, Session, literal};
 const PASSES: u64 = (1 << 15) | (1 << 33);
 
 /// Members would get the lock, too, and keep it for good.
-const REMEDY: &str = "for each, on that server: SET SESSION sql_log_bin = 0; ALTER USER … ACCOUNT LOCK";
+const REMEDY: &str =
+    "for each, on that server: SET SESSION sql_log_bin = 0; ALTER USER … ACCOUNT LOCK; or revoke READ_ONLY ADMIN";
 
 /// Those that nobody has locked and that come from other machines, though none of them may be there at the moment; `now` is a look. The
 /// right may be a role's. `None` where there are none.

@@ -31,6 +31,11 @@ impl Row {
         self.columns.iter().find(|(name, _)| name.eq_ignore_ascii_case(column)).and_then(|(_, value)| value.as_deref())
     }
 
+    /// The text of the first column, for results that name it by what was asked.
+    pub(crate) fn first(&self) -> &str {
+        self.columns.first().and_then(|(_, value)| value.as_deref()).unwrap_or_default()
+    }
+
     /// The column as a number; `None` when it is none.
     pub(crate) fn number(&self, column: &str) -> Option<u64> {
         self.optional(column).and_then(|text| text.parse().ok())

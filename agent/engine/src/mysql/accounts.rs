@@ -81,6 +81,13 @@ pub(super) fn replication(member: MemberId, password: &Secret) -> Vec<String> {
     vec![create_own(&name, "%", password), format!("GRANT REPLICATION SLAVE ON *.* TO '{name}'@'%'")]
 }
 
+/// The same where the login may grant little more, with a `remark` by which the account is known again.
+pub(super) fn remarked(member: MemberId, password: &Secret, remark: &str) -> Vec<String> {
+    let mut lines = replication(member, password);
+    lines[0] += &format!(" COMMENT {}", literal(remark));
+    lines
+}
+
 /// What would pass our fences: `read_only`, `offline_mode`, the binlog, the receiver.
 const BEYOND_FENCES: &str = "CONNECTION_ADMIN, SYSTEM_VARIABLES_ADMIN, SESSION_VARIABLES_ADMIN, REPLICATION_SLAVE_ADMIN, SUPER";
 
@@ -138,7 +145,8 @@ fn create(user: &str, host: &str, password: &Secret) -> String {
 /// The user's `sql_mode` is the server's here, too: with `NO_BACKSLASH_ESCAPES` a password would be stored with a backslash more.
 const FIRST: &str = "SET SESSION sql_mode = '';\n";
 
-fn file(lines: &[String]) -> String {
+/// The form that `--init-file` wants.
+pub(super) fn file(lines: &[String]) -> String {
     // A line feed in a password would end the statement.
     let line = |line: &String| line.replace('\n', "\\n").replace('\r', "\\r") + ";\n";
     std::iter::once(FIRST.to_owned()).chain(lines.iter().map(line)).collect()

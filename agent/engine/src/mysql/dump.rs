@@ -1,21 +1,22 @@
-//! A copy of a server that gives no clone to this member, being of an earlier series or without the plugin: a consistent dump, read into a
-//! new directory while people write on.
+//! A copy of a server that gives no clone to this member, being of an earlier series, managed, or without the plugin or GTIDs: a consistent
+//! dump, read into a new directory while people write on.
 //!
 //! ```text
 //!   <data>.new:  an empty database ─► a server for the agent alone ◄── mysqldump ◄── gate ◄── the server outside
 //!                  └ started once more: the system tables, which came with the dump, are brought to this series
 //! ```
 //!
-//! Accounts come as the rows of their tables, of the same instant as all others.
+//! Accounts come as the rows of their tables, of the same instant as all others. Those of Regent's that are not among them are made then.
 
 use std::path::Path;
 
-use regent_core::EngineKind;
-use regent_supervisor::protocol::{Ask, Done, Job};
+use regent_core::{EngineKind, MemberId};
+use regent_supervisor::protocol::{Ask, Done, FileContent, Job};
 use tokio::time::timeout;
 
-use super::dump_job::WHAT;
+use super::dump_job::LEFT_OUT;
 use super::gate::Gate;
+use super::log_place::LogPlace;
 use super::reclone::{COPY, REMOVE, SMALL, beside, copier_ended};
 use super::{Mysql, accounts};
 use crate::error::{EngineError, Fault};
@@ -27,22 +28,28 @@ use crate::outside::Place;
 
 const KIND: EngineKind = EngineKind::Mysql;
 
-/// Whether this member can clone a server of version `old`; else it reads a dump.
-///
-/// # Errors
-/// It can do neither.
-pub(super) async fn clones(host: &dyn Host, old: &str, has_plugin: bool) -> Result<bool, EngineError> {
-    let versions = my_dump::versions(host, KIND, old).await?;
-    Ok(has_plugin && versions.is_none_or(|(own, old)| own.clones(old)))
+/// What a copy is to become.
+pub(super) struct Wanted<'a> {
+    /// Who get accounts in it.
+    pub(super) members: &'a [MemberId],
+    /// It will receive by file and position.
+    pub(super) by_position: bool,
+    /// Its system tables may be of another version. An upgrade gives accounts the rights that were split off from theirs.
+    pub(super) upgraded: bool,
 }
 
 impl Mysql {
-    /// Makes the copy; the caller swaps it in. Sessions of `source` leave no history there.
-    pub(super) async fn take_dump(&self, host: &dyn Host, place: &Place, source: &Target) -> Result<(), EngineError> {
+    /// Makes the copy; the caller swaps it in.
+    pub(super) async fn take_dump(
+        &self,
+        host: &dyn Host,
+        (place, source): (&Place, &Target),
+        wanted: &Wanted<'_>,
+    ) -> Result<(), EngineError> {
         let call = Call::new(DOING, ASKS);
         let mut session = source.connect(&call).await?;
         let bytes = my_dump::size(&mut session, &call, KIND).await?;
-        let what = my_dump::what(&mut session, &call, WHAT).await?;
+        let what = my_dump::what(&mut session, &call, LEFT_OUT).await?;
         drop(session);
         if my_dump::is_there(host, bytes).await? {
             return Ok(());
@@ -52,28 +59,29 @@ impl Mysql {
         let new = beside(&self.config.data_dir, ".new");
         host.progress(0.0, "making an empty database for the dump");
         self.initialise_directory(host, DOING, &new, accounts::scratch(&self.config)).await?;
-        let gate = Gate::shut(source).await?;
+        let gate = Gate::shut(source, wanted.by_position).await?;
         let job = self.dump_job(place, &gate.pass(), what, &new);
-        self.read_dump(host, job, gate, bytes).await?;
-        self.renew_system_tables(host, &new).await?;
+        let reached = self.read_dump(host, job, gate, bytes).await?;
+        self.renew_system_tables(host, &new, wanted, reached).await?;
         my_homes::place(host, &self.config, DOING).await?;
         host.progress(1.0, "the copy is complete");
         Ok(())
     }
 
-    async fn read_dump(&self, host: &dyn Host, job: Job, gate: Gate, bytes: u64) -> Result<(), EngineError> {
+    /// Of which place in the log it is, where GTIDs do not tell.
+    async fn read_dump(&self, host: &dyn Host, job: Job, gate: Gate, bytes: u64) -> Result<Option<LogPlace>, EngineError> {
         let job = host.ask(Ask::Run(job), COPY + SMALL);
         tokio::pin!(job);
-        let failed = tokio::select! {
+        let opened = tokio::select! {
             // Before anything could come through.
             ended = &mut job => return Err(copier_ended(ended)),
-            opened = gate.open(host, &self.admin_port) => opened.err(),
+            opened = gate.open(host, &self.admin_port) => opened,
         };
-        let failed = match failed {
-            Some(failed) => failed,
-            None => tokio::select! {
+        let failed = match opened {
+            Err(failed) => failed,
+            Ok(place) => tokio::select! {
                 ended = &mut job => return match ended {
-                    Ok(Done::JobDone { code: 0, .. }) => Ok(()),
+                    Ok(Done::JobDone { code: 0, .. }) => Ok(place),
                     ended => Err(copier_ended(ended)),
                 },
                 stalled = my_dump::watch(host, &self.admin_port, KIND, bytes) => stalled,
@@ -84,19 +92,36 @@ impl Mysql {
         Err(failed)
     }
 
-    /// As a new program does with old data.
-    async fn renew_system_tables(&self, host: &dyn Host, new: &Path) -> Result<(), EngineError> {
+    /// As a new program does with old data. From `place` on it will receive.
+    async fn renew_system_tables(
+        &self,
+        host: &dyn Host,
+        new: &Path,
+        wanted: &Wanted<'_>,
+        place: Option<LogPlace>,
+    ) -> Result<(), EngineError> {
         host.progress(0.99, "bringing the system tables to this series");
-        let args = self.reader(new).into_iter().chain(["--upgrade=FORCE".to_owned()]).collect();
-        let job = host.ask(Ask::Run(self.mysqld(args, Vec::new(), COPY)), COPY + SMALL);
+        let own = FileContent {
+            path: self.run_file("init.sql"),
+            text: accounts::file(&accounts::brought(&self.config, wanted.members)),
+        };
+        let upgrade = if wanted.upgraded { "--upgrade=FORCE" } else { "--upgrade=AUTO" };
+        let more = [upgrade.to_owned(), format!("--init-file={}", own.path.display())];
+        let args = self.reader(new).into_iter().chain(more).collect();
+        let job = host.ask(Ask::Run(self.mysqld(args, vec![own], COPY)), COPY + SMALL);
         tokio::pin!(job);
-        tokio::select! {
+        let mut session = tokio::select! {
             ended = &mut job => return Err(copier_ended(ended)),
-            up = self.copier_is_up(host, COPY) => drop(up?),
-        }
+            up = self.copier_is_up(host, COPY) => up?,
+        };
+        // The way there is told with the order to follow.
+        let channel =
+            place.map(|place| format!("CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'outside.invalid', {}", place.options()));
+        let placed = session.run(&Call::new(DOING, ASKS), channel.as_deref().unwrap_or("DO 0")).await;
+        drop(session);
         self.end_copier(host).await;
         match timeout(SMALL * 10, &mut job).await {
-            Ok(Ok(Done::JobDone { code: 0, .. })) => Ok(()),
+            Ok(Ok(Done::JobDone { code: 0, .. })) => Ok(placed?),
             Ok(ended) => Err(copier_ended(ended)),
             Err(_) => {
                 host.ask(Ask::CancelJob, SMALL).await?;

@@ -10,13 +10,7 @@ use super::{AGENT, Mysql, settings};
 use crate::my_dump::login_file;
 use crate::outside::Place;
 
-/// What comes along of the database `mysql`. Routines, events and triggers come as statements.
-const SYSTEM_TABLES: &str = "('user','db','tables_priv','columns_priv','procs_priv','proxies_priv','global_grants','role_edges','default_roles',\
-    'password_history','func','component','plugin','servers','time_zone','time_zone_name','time_zone_transition','time_zone_transition_type',\
-    'time_zone_leap_second')";
-/// That of Regent comes along: the member's own tables are made there when members are let in.
-const LEFT_OUT: &str = "('mysql','information_schema','performance_schema','sys')";
-pub(super) const WHAT: (&str, &str) = (SYSTEM_TABLES, LEFT_OUT);
+pub(super) const LEFT_OUT: &str = "('mysql','information_schema','performance_schema','sys')";
 
 /// Options of the dump that do not depend on the server. With GTIDs of its own it would take a lock without asking who is there.
 const DUMP: [&str; 8] = [

@@ -2,19 +2,22 @@
 //!
 //! It is closed by `super_read_only`, which binds everybody, is kept over a restart, and leaves replicas attached. People close servers so,
 //! too: what an agent has closed bears a mark, which is the first that is written and the last that is taken away.
+//! A managed one ([`crate::my_rights`]) is closed by people, and its provider may offer `read_only` alone.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
 use regent_core::{EngineKind, MemberId, Position};
 
+use super::log_place::LogPlace;
 use super::state::gtids;
-use super::{Mysql, accounts, dump};
+use super::{Mysql, accounts, dump, unbound};
 use crate::config::{Config, replication_account};
 use crate::error::{EngineError, Fault};
 use crate::examine::{Examined, family_outside};
 use crate::host::Host;
-use crate::my_dump::DOING;
+use crate::my_dump::{self, DOING};
+use crate::my_rights::Rights;
 use crate::my_session::{Call, Kept, Row, Session, SqlError, Target, literal};
 use crate::outside::{Look, Outside, Permit, Place};
 
@@ -26,6 +29,8 @@ const LOOK: &str = "SELECT @@GLOBAL.gtid_executed AS executed, @@GLOBAL.version 
     @@GLOBAL.super_read_only AS fenced, \
     (SELECT COUNT(*) FROM information_schema.USER_ATTRIBUTES WHERE USER = 'regent' AND HOST = 'localhost' AND ATTRIBUTE LIKE '%regent_closed%') \
     AS closed, \
+    @@GLOBAL.gtid_mode <> 'ON' OR EXISTS (SELECT 1 FROM information_schema.USER_ATTRIBUTES \
+      WHERE USER LIKE 'regent%' AND ATTRIBUTE LIKE '%moves in by position%') AS by_position, \
     (SELECT GROUP_CONCAT(CHANNEL_NAME, '.') FROM performance_schema.replication_applier_status WHERE SERVICE_STATE = 'ON') AS appliers";
 
 const CAN_CLONE: &str =
@@ -33,6 +38,14 @@ const CAN_CLONE: &str =
 
 /// `read_only` alone does not bind who has all rights.
 const TO_DO: &str = "people close it themselves (`move_in.closed_by_hand`): SET PERSIST super_read_only = ON, then take over";
+
+const TO_DO_MANAGED: &str =
+    "people close it themselves (`move_in.closed_by_hand`): have its provider set read_only or super_read_only, then take over";
+
+/// By which accounts there are known for this cluster's. Members that began by file and position go on so, whatever `gtid_mode` becomes.
+fn remark(by_position: bool) -> &'static str {
+    if by_position { "of Regent, which moves in by position" } else { "of Regent, which moves in" }
+}
 
 /// On an account of Regent's there.
 const MARK: &str = "ALTER USER 'regent'@'localhost' ATTRIBUTE '{\"regent_closed\": true}'";
@@ -63,9 +76,56 @@ impl Server {
         EngineError { detail: format!("{host}:{port} as {login}: {}", failed.error.detail), ..failed.error }
     }
 
+    async fn ask(&self, call: &Call) -> Result<Session, EngineError> {
+        self.target.connect(call).await.map_err(|failed| self.named(failed))
+    }
+
     /// What it changes there is no history.
     async fn connect(&self, call: &Call) -> Result<Session, EngineError> {
         self.target.clone().silent().connect(call).await.map_err(|failed| self.named(failed))
+    }
+
+    /// `now` is a look.
+    fn is_by_position(&self, now: &Row) -> bool {
+        now.flag("by_position") && !self.place.is_site
+    }
+
+    /// All that it had written at the look `now`, or by now.
+    async fn position(&self, now: &Row, session: &mut Session, call: &Call) -> Result<Position, EngineError> {
+        let executed = gtids(now.text("executed"), call)?;
+        Ok(Position::Mysql(match self.is_by_position(now) {
+            true => executed.union(&LogPlace::end_of_log(session, call).await?.gtids()),
+            false => executed,
+        }))
+    }
+
+    /// What people have yet to do, so that nobody can write; `now` is a look.
+    async fn to_do(now: &Row, session: &mut Session, call: &Call) -> Result<Option<String>, EngineError> {
+        if now.flag("fenced") {
+            return Ok(None);
+        }
+        if !Rights::ask(session, call).await?.is_limited() {
+            return Ok(Some(TO_DO.to_owned()));
+        }
+        // Before it is closed, for then no right can be taken away any more.
+        let unbound = unbound::told(session, call).await?;
+        Ok(unbound.or_else(|| (!now.flag("shut")).then(|| TO_DO_MANAGED.to_owned())))
+    }
+
+    /// Only the accounts by which members receive, and only those that are missing: they are in its history.
+    async fn admit_openly(
+        &self,
+        members: &[MemberId],
+        remark: &str,
+        session: &mut Session,
+        call: &Call,
+    ) -> Result<(), EngineError> {
+        let there = "SELECT User AS name FROM mysql.user WHERE User LIKE 'regent%' AND Host = '%' AND Repl_slave_priv = 'Y'";
+        let there = session.rows(call, there).await?;
+        for member in members.iter().filter(|member| !there.iter().any(|row| row.text("name") == replication_account(**member))) {
+            session.run(call, &accounts::remarked(*member, &self.config.replication_password, remark).join("; ")).await?;
+        }
+        Ok(())
     }
 
     /// A look, which refuses a server that others write to.
@@ -111,12 +171,11 @@ impl Server {
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
-        let sql = "SELECT @@GLOBAL.super_read_only AS fenced, @@GLOBAL.gtid_executed AS executed";
-        let last = session.row(call, sql).await?.unwrap_or_default();
+        let last = session.row(call, LOOK).await?.unwrap_or_default();
         if !last.flag("fenced") {
             return Err(call.error(Fault::Server, "it is still writable after super_read_only"));
         }
-        Ok(Position::Mysql(gtids(last.text("executed"), call)?))
+        self.position(&last, session, call).await
     }
 }
 
@@ -124,9 +183,8 @@ impl Server {
 impl Outside for Server {
     async fn examine(&self, members: &[MemberId]) -> Result<Examined, EngineError> {
         let call = Call::new("ask the server outside", CHANGES);
-        let sql = "SELECT COUNT(*) AS ours FROM information_schema.USER_ATTRIBUTES WHERE USER = 'regent' AND ATTRIBUTE LIKE '%moves in%'";
-        let mut session = self.target.connect(&call).await.map_err(|failed| self.named(failed))?;
-        let ours = session.row(&call, sql).await?.unwrap_or_default().flag("ours");
+        let sql = "SELECT COUNT(*) > 0 AS ours FROM information_schema.USER_ATTRIBUTES WHERE USER LIKE 'regent%' AND ATTRIBUTE LIKE '%moves in%'";
+        let ours = self.ask(&call).await?.row(&call, sql).await?.unwrap_or_default().flag("ours");
         family_outside::examine(EngineKind::Mysql, &self.target, &self.config, members, ours, &self.place).await
     }
 
@@ -138,18 +196,23 @@ impl Outside for Server {
             let unlock =
                 |member: &MemberId| format!("ALTER USER IF EXISTS '{}'@'%' ACCOUNT UNLOCK", replication_account(*member));
             let all: Vec<String> = accounts.chain(members.iter().map(unlock)).collect();
-            let mut session = self.target.connect(&call).await.map_err(|failed| self.named(failed))?;
-            return Ok(session.run(&call, &all.join("; ")).await?);
+            return Ok(self.ask(&call).await?.run(&call, &all.join("; ")).await?);
+        }
+        let mut session = self.ask(&call).await?;
+        let by_position = self.is_by_position(&session.row(&call, LOOK).await?.unwrap_or_default());
+        if Rights::ask(&mut session, &call).await?.is_limited() {
+            return self.admit_openly(members, remark(by_position), &mut session, &call).await;
         }
         let mut session = self.connect(&call).await?;
         // The quick way of a copy. Without it a member reads a dump.
-        if !session.row(&call, CAN_CLONE).await?.unwrap_or_default().flag("active")
+        if !by_position
+            && !session.row(&call, CAN_CLONE).await?.unwrap_or_default().flag("active")
             && let Err(failed) = session.run(&call, "INSTALL PLUGIN clone SONAME 'mysql_clone.so'").await
         {
             tracing::info!(error = %failed, "The server outside gives no clones");
         }
         let lines = accounts::brought(&self.config, members).join("; ");
-        let remark = "ALTER USER 'regent'@'localhost' COMMENT 'of Regent, which moves in'";
+        let remark = format!("ALTER USER 'regent'@'localhost' COMMENT {}", literal(remark(by_position)));
         Ok(session.run(&call, &format!("{lines}; {remark}")).await?)
     }
 
@@ -159,14 +222,15 @@ impl Outside for Server {
         let row = session.row(&call, LOOK).await?.unwrap_or_default();
         let (closed, by_hand) = (row.flag("closed"), self.place.closed_by_hand);
         let shut = "it takes no writes (read_only): name the server that does in `move_in.from`";
+        let to_do = if by_hand { Self::to_do(&row, &mut session, &call).await? } else { None };
         Ok(Look {
-            position: Position::Mysql(gtids(row.text("executed"), &call)?),
+            position: self.position(&row, &mut session, &call).await?,
             system_id: String::new(),
             version: row.text("version").to_owned(),
             closed,
             writable: !row.flag("shut"),
             trouble: if row.flag("shut") && !closed && !by_hand { shut.to_owned() } else { String::new() },
-            to_do: if by_hand && !row.flag("fenced") { TO_DO.to_owned() } else { String::new() },
+            to_do: to_do.unwrap_or_default(),
         })
     }
 
@@ -176,18 +240,23 @@ impl Outside for Server {
             return Ok(false);
         }
         let call = Call::new(DOING, CHANGES);
-        let has_plugin = self.connect(&call).await?.row(&call, CAN_CLONE).await?.unwrap_or_default().flag("active");
+        let mut session = self.ask(&call).await?;
+        let has_plugin = session.row(&call, CAN_CLONE).await?.unwrap_or_default().flag("active");
+        let by_position = self.is_by_position(&session.row(&call, LOOK).await?.unwrap_or_default());
+        drop(session);
         let examined = family_outside::examine(EngineKind::Mysql, &self.target, &self.config, members, true, &self.place).await?;
         let heritage = examined.heritage;
         let own = Mysql::new(self.config.clone())?;
-        if dump::clones(host, &heritage.version, has_plugin).await? {
+        let versions = my_dump::versions(host, EngineKind::Mysql, &heritage.version).await?;
+        if has_plugin && !by_position && !heritage.is_dumped && versions.is_none_or(|(own, old)| own.clones(old)) {
             return Ok(false);
         }
         if !heritage.of_a_dump.is_empty() {
             let refusals: Vec<String> = heritage.of_a_dump.iter().map(ToString::to_string).collect();
             return Err(call.error(Fault::Refused, refusals.join(". ")));
         }
-        own.take_dump(host, &self.place, &self.target.clone().silent()).await.map(|()| true)
+        let wanted = dump::Wanted { members, by_position, upgraded: versions.is_none_or(|(own, old)| own != old) };
+        own.take_dump(host, (&self.place, &self.target), &wanted).await.map(|()| true)
     }
 
     /// Settings do not lie in the data: people say them on the members.
@@ -206,16 +275,16 @@ impl Outside for Server {
 
     async fn closed(&self, deadline: Duration) -> Result<Position, EngineError> {
         let call = Call::new("see that nobody writes to the server outside", deadline);
-        let mut session = self.connect(&call).await?;
+        let mut session = self.ask(&call).await?;
         let mut last = Row::default();
         // What the first look tells may be older than the end of writes.
         for _ in 0..2 {
             last = Self::look_alone(&mut session, &call).await?;
-            if !last.flag("fenced") {
-                return Err(call.error(Fault::Refused, TO_DO));
+            if let Some(to_do) = Self::to_do(&last, &mut session, &call).await? {
+                return Err(call.error(Fault::Refused, to_do));
             }
         }
-        Ok(Position::Mysql(gtids(last.text("executed"), &call)?))
+        self.position(&last, &mut session, &call).await
     }
 
     /// `super_read_only` binds whoever is there.
@@ -225,12 +294,12 @@ impl Outside for Server {
 
     async fn open(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("open the server outside", deadline);
-        let mut session = self.connect(&call).await?;
+        let mut session = self.ask(&call).await?;
         if !permit.holds().await {
             return Err(call.error(Fault::Refused, "another agent decides by now"));
         }
         if session.row(&call, LOOK).await?.unwrap_or_default().flag("closed") {
-            let open = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF; RESET PERSIST IF EXISTS super_read_only";
+            let open = "SET SESSION sql_log_bin = 0; SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF; RESET PERSIST IF EXISTS super_read_only";
             session.run(&call, &format!("{open}; {NO_MARK}")).await?;
         }
         Ok(())

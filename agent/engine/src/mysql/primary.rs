@@ -6,9 +6,9 @@ use std::time::Duration;
 use regent_core::Position;
 
 use super::Mysql;
-use super::accounts;
 use super::state::{State, gtids};
 use super::xa;
+use super::{accounts, by_position};
 use crate::error::{EngineError, Fault};
 use crate::my_session::{Call, Lease, Session, SqlError, literal};
 use crate::types::{Demoted, SyncRule};
@@ -36,7 +36,7 @@ enum FenceSession<'a> {
 /// A primary that dies while it sends leaves such a transaction in the relay log. STOP REPLICA would wait a minute for its rest
 /// (`SLAVE_WAIT_GROUP_DONE` in the server's source), and so does an applier that gets both: it must have ended by the KILL before
 /// STOP REPLICA comes. The part is rolled back, as a restart would do; nobody acknowledged it.
-async fn end_torn_group(session: &mut Session, call: &Call) -> Result<(), EngineError> {
+pub(super) async fn end_torn_group(session: &mut Session, call: &Call) -> Result<(), EngineError> {
     let applier = "SELECT t.PROCESSLIST_ID AS applier, c.PROCESSING_TRANSACTION AS torn \
          FROM performance_schema.replication_applier_status_by_coordinator c \
          JOIN performance_schema.threads t ON t.THREAD_ID = c.THREAD_ID WHERE c.CHANNEL_NAME = ''";
@@ -62,6 +62,14 @@ impl Mysql {
     pub(super) async fn become_writable(&self, rule: &SyncRule, call: &Call) -> Result<(), EngineError> {
         let mut session = self.control(call).await?;
         let mut state = State::read_stopped(&mut session, call).await?;
+        if state.is_by_position() {
+            if let Some(why) = state.unfit() {
+                return Err(call.error(Fault::Refused, why));
+            }
+            // Whoever is appointed has applied all that it received.
+            by_position::settle(&mut session, call).await?;
+            state.channel = None;
+        }
         if state.channel.is_some() {
             self.drain(&mut state, &mut session, call).await?;
             end_torn_group(&mut session, call).await?;

@@ -11,8 +11,8 @@ use regent_core::position::GtidSet;
 use regent_core::{EngineKind, Position};
 use tokio_util::sync::CancellationToken;
 
-use super::Mysql;
 use super::state::{Channel, State, gtids};
+use super::{Mysql, by_position, log_place};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
 use crate::my_session::{APPLY, Call, Session, Target, literal};
@@ -21,13 +21,13 @@ use crate::types::{Held, Upstream};
 use crate::wire;
 
 /// Left for stopping and reading, after waiting for a position.
-const RESERVE: Duration = Duration::from_millis(300);
+pub(super) const RESERVE: Duration = Duration::from_millis(300);
 
 /// The receiver retries by itself only every second; a new primary opens within milliseconds.
 const NUDGE: Duration = Duration::from_millis(15);
 
 /// How long `follow` stays to see the receiver connected.
-const ATTACH: Duration = Duration::from_secs(3);
+pub(super) const ATTACH: Duration = Duration::from_secs(3);
 
 /// In a replica a semi-sync source blocks the applier.
 const SOURCE_OFF: &str = "SET GLOBAL rpl_semi_sync_source_enabled = OFF";
@@ -36,7 +36,9 @@ impl Mysql {
     /// See [`crate::Engine::freeze`]. Durable by itself: the server starts with `skip_replica_start`.
     pub(super) async fn stop_receiving(&self, reach: Option<&Position>, call: &Call) -> Result<Held, EngineError> {
         let mut session = self.control(call).await?;
-        if let Some(Position::Mysql(reach)) = reach {
+        if let Some(Position::Mysql(reach)) = reach
+            && !(log_place::is_mentioned(&reach.to_string()) && by_position::wait_for(reach, &mut session, call).await?)
+        {
             // Zero would mean "for ever".
             let wait = call.left().saturating_sub(RESERVE).as_secs_f64().max(0.001);
             // The result does not matter: the position that is reported tells.
@@ -47,7 +49,7 @@ impl Mysql {
         if state.channel.as_ref().is_some_and(|channel| channel.receiver != "OFF") {
             return Err(call.error(Fault::Server, "the receiver still runs after STOP REPLICA IO_THREAD"));
         }
-        let unfit = match state.unfit() {
+        let unfit = match state.unfit().or_else(|| by_position::overshoots(&state, reach?)) {
             Some(reason) => Some(Unfit::For(reason)),
             None if !still_applies(&state, &mut session, call).await? => None,
             None => Some(State::read(&mut session, call).await?.applier_stopped().map_or(Unfit::Applies, Unfit::For)),
@@ -73,13 +75,22 @@ impl Mysql {
         }
         self.config.wire.follows(upstream.member);
         let mut session = self.control(call).await?;
-        let state = State::read(&mut session, call).await?;
+        let mut state = State::read(&mut session, call).await?;
         if state.sync_relay_log != upstream.sync_relay_log() {
             // At once, also for a receiver that runs.
             session.run(call, &format!("SET GLOBAL sync_relay_log = {}", upstream.sync_relay_log())).await?;
         }
         // The primary itself is where it was.
         let near = &my_tls::near(&self.config, EngineKind::Mysql, upstream, call)?;
+        if state.is_by_position() {
+            if upstream.member.is_outside() {
+                return self.go_on_by_position(&state, near, &mut session, call).await;
+            }
+            by_position::leave(&state, upstream, &mut session, call).await?;
+            state = State::read(&mut session, call).await?;
+        } else if upstream.member.is_outside() && by_position::has_lost_its_place(&state, upstream) {
+            return Err(call.error(Fault::Diverged, by_position::NO_PLACE));
+        }
         if self.receives(&state, near) {
             // What stopped the applier may have passed. What the receiver has acknowledged is left alone: a change of source while the
             // applier stands discards it.
@@ -104,7 +115,7 @@ impl Mysql {
         }
         self.channel_left.store(false, Ordering::Relaxed);
         self.config.replication_password.give();
-        see_attached(&mut session, &upstream.superseded, call).await
+        see_attached(&mut session, &upstream.superseded, ATTACH, call).await
     }
 
     /// Regent's own tables are in no history, so only a directory that it initialised or copied has them. A promotion
@@ -130,7 +141,7 @@ impl Mysql {
             && self.points_at(channel, upstream)
     }
 
-    fn points_at(&self, channel: &Channel, upstream: &Upstream) -> bool {
+    pub(super) fn points_at(&self, channel: &Channel, upstream: &Upstream) -> bool {
         channel.host == upstream.host
             && channel.port == u64::from(upstream.port)
             && channel.user == replication_account(self.config.member)
@@ -228,7 +239,7 @@ impl Mysql {
     }
 
     /// The whole list each time: options that are left out would fall back to their defaults on a new host.
-    fn receiver_options(&self, upstream: &Upstream) -> String {
+    pub(super) fn receiver_options(&self, upstream: &Upstream) -> String {
         let heartbeat = heartbeat_ms(upstream);
         format!(
             "SOURCE_HOST = {}, SOURCE_PORT = {}, SOURCE_USER = {}, SOURCE_PASSWORD = {}, SOURCE_SSL = 1, \
@@ -255,13 +266,16 @@ async fn still_applies(state: &State, session: &mut Session, call: &Call) -> Res
         tracing::warn!(error = %failed, "what was received is not applied yet");
         return Ok(true);
     }
+    let late = match state.is_by_position() {
+        // It is asked again, and tells its place then.
+        true => "1".to_owned(),
+        false => format!("WAIT_FOR_EXECUTED_GTID_SET({}, {})", literal(&channel.received.to_string()), APPLY.as_secs_f64()),
+    };
     let sql = format!(
-        "SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {}) AS late, (SELECT COUNT(*) FROM performance_schema.processlist \
+        "SELECT {late} AS late, (SELECT COUNT(*) FROM performance_schema.processlist \
          WHERE USER = 'system user' AND STATE LIKE 'Waiting for % lock') + (SELECT COUNT(*) \
          FROM performance_schema.data_lock_waits w JOIN performance_schema.threads t ON t.THREAD_ID = w.BLOCKING_THREAD_ID \
-         WHERE t.NAME = 'thread/sql/one_connection') AS held_up",
-        literal(&channel.received.to_string()),
-        APPLY.as_secs_f64()
+         WHERE t.NAME = 'thread/sql/one_connection') AS held_up"
     );
     let row = session.row(call, &sql).await?.unwrap_or_default();
     if row.number("late") == Some(0) {
@@ -275,7 +289,7 @@ async fn still_applies(state: &State, session: &mut Session, call: &Call) -> Res
 }
 
 /// What comes before a start of the receiver; [`see_attached`] asks for errors since then.
-fn replica_flag(upstream: &Upstream) -> &'static str {
+pub(super) fn replica_flag(upstream: &Upstream) -> &'static str {
     if upstream.acknowledges {
         "SET GLOBAL rpl_semi_sync_replica_enabled = ON, @started = NOW(6)"
     } else {
@@ -312,8 +326,13 @@ async fn make_replica(state: &State, session: &mut Session, call: &Call) -> Resu
 /// Only an attempt that has failed is given up. The error of the last one stays in the table while the next is under way; to stop
 /// that one where the primary knows it already would cost a second: the primary's thread that takes acknowledgements looks at
 /// the dead connection for so long before it hears of another (`Ack_receiver` in the server's source).
-async fn see_attached(session: &mut Session, superseded: &CancellationToken, call: &Call) -> Result<(), EngineError> {
-    let attach = call.within(ATTACH);
+pub(super) async fn see_attached(
+    session: &mut Session,
+    superseded: &CancellationToken,
+    patience: Duration,
+    call: &Call,
+) -> Result<(), EngineError> {
+    let attach = call.within(patience);
     let sql = "SELECT SERVICE_STATE AS state, LAST_ERROR_MESSAGE AS text, \
          IF(LAST_ERROR_TIMESTAMP >= @started, LAST_ERROR_NUMBER, 0) AS number \
          FROM performance_schema.replication_connection_status WHERE CHANNEL_NAME = ''";

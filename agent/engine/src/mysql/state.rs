@@ -3,6 +3,8 @@
 use regent_core::Position;
 use regent_core::position::GtidSet;
 
+use super::by_position;
+use super::log_place::{self, LogPlace};
 use crate::error::{EngineError, Fault};
 use crate::my_session::{Call, PARTED, Row, Session};
 use crate::types::{ReceiverStatus, Status};
@@ -45,6 +47,11 @@ pub(super) struct Channel {
     pub(super) receiver_error: (u64, String),
     pub(super) applier_error: (u64, String),
     pub(super) delay_s: u64,
+    /// The name under which it numbers transactions that have no GTIDs; empty as a rule.
+    counts_as: String,
+    /// How far it has applied those; and whether more of them wait.
+    place: Option<LogPlace>,
+    behind: bool,
     silent_ms: u64,
     receives: bool,
     /// Age of the newest transaction that is applied or being applied.
@@ -67,7 +74,7 @@ const SEMI_SYNC_SQL: &str = "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS val
 const CHANNEL_SQL: &str = "SELECT c.HOST AS host, c.PORT AS port, c.USER AS user, c.SSL_CA_FILE AS source_ca, \
      CAST(c.HEARTBEAT_INTERVAL * 1000 AS UNSIGNED) AS heartbeat_ms, s.SERVICE_STATE AS receiver, \
      s.RECEIVED_TRANSACTION_SET AS received, s.QUEUEING_TRANSACTION <> '' AS receives, s.LAST_ERROR_NUMBER AS receiver_errno, s.LAST_ERROR_MESSAGE AS receiver_error, \
-     a.SERVICE_STATE AS applier, ac.DESIRED_DELAY AS delay_s, \
+     a.SERVICE_STATE AS applier, ac.DESIRED_DELAY AS delay_s, ac.ASSIGN_GTIDS_TO_ANONYMOUS_TRANSACTIONS_VALUE AS counts_as, \
      GREATEST(0, TIMESTAMPDIFF(MICROSECOND, GREATEST(s.LAST_HEARTBEAT_TIMESTAMP, \
        s.LAST_QUEUED_TRANSACTION_END_QUEUE_TIMESTAMP), NOW(6)) DIV 1000) AS silent_ms, \
      (SELECT GREATEST(0, TIMESTAMPDIFF(MICROSECOND, MAX(GREATEST(w.LAST_APPLIED_TRANSACTION_ORIGINAL_COMMIT_TIMESTAMP, \
@@ -80,17 +87,18 @@ const CHANNEL_SQL: &str = "SELECT c.HOST AS host, c.PORT AS port, c.USER AS user
 
 const STOPPED_SQL: &str = "SELECT SERVICE_STATE AS receiver, RECEIVED_TRANSACTION_SET AS received, \
      (SELECT SERVICE_STATE FROM performance_schema.replication_applier_status WHERE CHANNEL_NAME = '') AS applier, \
-     (SELECT DESIRED_DELAY FROM performance_schema.replication_applier_configuration WHERE CHANNEL_NAME = '') AS delay_s \
-     FROM performance_schema.replication_connection_status WHERE CHANNEL_NAME = ''";
+     DESIRED_DELAY AS delay_s, ASSIGN_GTIDS_TO_ANONYMOUS_TRANSACTIONS_VALUE AS counts_as \
+     FROM performance_schema.replication_connection_status \
+     LEFT JOIN performance_schema.replication_applier_configuration USING (CHANNEL_NAME) WHERE CHANNEL_NAME = ''";
 
 const APPLIER_ERROR_SQL: &str = "(SELECT LAST_ERROR_NUMBER AS applier_errno, LAST_ERROR_MESSAGE AS applier_error \
      FROM performance_schema.replication_applier_status_by_worker WHERE CHANNEL_NAME = '' AND LAST_ERROR_NUMBER <> 0) \
      UNION ALL (SELECT LAST_ERROR_NUMBER, LAST_ERROR_MESSAGE \
      FROM performance_schema.replication_applier_status_by_coordinator WHERE CHANNEL_NAME = '' AND LAST_ERROR_NUMBER <> 0) LIMIT 1";
 
-/// MySQL's own numbers, beside [`PARTED`]: a column of another type, and relay logs that cannot be read. Nobody but the primary has what
+/// MySQL's own numbers, beside [`PARTED`]: a column of another type, an XA transaction that is prepared a second time, and relay logs that cannot be read. Nobody but the primary has what
 /// they hold in a form that could be applied.
-const ONLY_A_COPY: [u64; 3] = [13146, 1594, 13121];
+const ONLY_A_COPY: [u64; 4] = [13146, 1440, 1594, 13121];
 
 // === impl State ===
 
@@ -98,22 +106,42 @@ impl State {
     /// Reads everything.
     pub(super) async fn read(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let sql = format!("{SERVER_SQL};{SEMI_SYNC_SQL};{CHANNEL_SQL};{APPLIER_ERROR_SQL}");
-        Self::from_rows(&session.rows(call, &sql).await?, call)
+        Self::ask(&sql, session, call).await
     }
 
     /// Runs `first`, then reads everything, in the same round trip.
     pub(super) async fn read_after(first: &str, session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let sql = format!("{first};{SERVER_SQL};{SEMI_SYNC_SQL};{CHANNEL_SQL};{APPLIER_ERROR_SQL}");
-        Self::from_rows(&session.rows(call, &sql).await?, call)
+        Self::ask(&sql, session, call).await
     }
 
     /// Stops the receiver and reads what is held; on the path of every failover, so without the tables that take
     /// milliseconds (status variables, lag). What they tell is read only if the applier does not run.
     pub(super) async fn read_stopped(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let sql = format!("STOP REPLICA IO_THREAD;{SERVER_SQL};{STOPPED_SQL}");
-        let state = Self::from_rows(&session.rows(call, &sql).await?, call)?;
-        let idle = state.channel.as_ref().is_some_and(|channel| !channel.applier_on);
+        let state = Self::ask(&sql, session, call).await?;
+        let idle = state.channel.as_ref().is_some_and(|channel| !channel.applier_on || channel.is_by_position());
         if idle { Self::read(session, call).await } else { Ok(state) }
+    }
+
+    async fn ask(sql: &str, session: &mut Session, call: &Call) -> Result<Self, EngineError> {
+        let mut state = Self::from_rows(&session.rows(call, sql).await?, call)?;
+        if let Some(channel) = state.channel.as_mut().filter(|channel| channel.is_by_position()) {
+            let (place, behind) = by_position::applied(&channel.counts_as, session, call).await?;
+            // Its relay logs do not outlast the applier.
+            (channel.place, channel.behind, channel.received) = (place, behind && channel.applier_on, GtidSet::default());
+        }
+        Ok(state)
+    }
+
+    /// How far it has applied the log of a server without GTIDs.
+    pub(super) fn place(&self) -> Option<&LogPlace> {
+        self.channel.as_ref()?.place.as_ref()
+    }
+
+    /// Whether its channel is one to such a server.
+    pub(super) fn is_by_position(&self) -> bool {
+        self.channel.as_ref().is_some_and(Channel::is_by_position)
     }
 
     fn from_rows(rows: &[Row], call: &Call) -> Result<Self, EngineError> {
@@ -149,7 +177,11 @@ impl State {
 
     /// Received or executed, whichever is more. The received set alone is empty after a change of source.
     pub(super) fn held(&self) -> GtidSet {
-        self.channel.as_ref().map_or_else(|| self.executed.clone(), |channel| self.executed.union(&channel.received))
+        match (self.place(), &self.channel) {
+            (Some(place), _) => self.executed.union(&place.gtids()),
+            (None, Some(channel)) => self.executed.union(&channel.received),
+            (None, None) => self.executed.clone(),
+        }
     }
 
     /// As reported to the agent.
@@ -171,6 +203,10 @@ impl State {
     /// Why the server cannot be promoted, however long it is waited for. Other errors of the applier may pass: it is started again.
     pub(super) fn unfit(&self) -> Option<String> {
         let channel = self.channel.as_ref()?;
+        if channel.is_by_position() && channel.refused() {
+            // The log there may have begun anew, and all its places be less than this one.
+            return Some(format!("the server outside does not know its place: {}", channel.receiver_error.1));
+        }
         if channel.diverged() && !channel.drained(&self.executed) {
             return self.applier_stopped();
         }
@@ -200,6 +236,9 @@ impl Channel {
             receiver_error: (row.number("receiver_errno").unwrap_or(0), row.text("receiver_error").to_owned()),
             applier_error: (0, String::new()),
             delay_s: row.number("delay_s").unwrap_or(0),
+            counts_as: row.text("counts_as").to_owned(),
+            place: None,
+            behind: false,
             receives: row.flag("receives"),
             silent_ms: row.number("silent_ms").unwrap_or(NEVER_MS).min(NEVER_MS),
             applied_age_ms: row.number("applied_age_ms").unwrap_or(NEVER_MS).min(NEVER_MS),
@@ -208,7 +247,11 @@ impl Channel {
 
     /// Whether all that was received is applied.
     pub(super) fn drained(&self, executed: &GtidSet) -> bool {
-        executed.contains(&self.received)
+        executed.contains(&self.received) && !self.behind
+    }
+
+    fn is_by_position(&self) -> bool {
+        log_place::is_mentioned(&self.counts_as)
     }
 
     /// Whether the error that stopped it means parted histories.
@@ -219,6 +262,10 @@ impl Channel {
     /// Whether the source cannot serve it, whatever it tries: it lacks what we ask for.
     fn refused(&self) -> bool {
         let (number, text) = &self.receiver_error;
+        if self.is_by_position() {
+            // Whatever the source cannot read from this place on, a later place is past it.
+            return matches!(number, 1236 | 13114) && !text.contains("same server_uuid");
+        }
         matches!(number, 1236 | 13114 | 13117)
             && ["purged", "has more GTIDs", "diverged", "server-uuid"].iter().any(|words| text.contains(words))
     }

@@ -1,0 +1,139 @@
+//! A member that receives from a server without GTIDs, by file and position ([`super::log_place`]).
+//!
+//! ```text
+//!   the dump's place ─► receive from there ─► … ─► a take-over ─► the place becomes a part of its GTIDs, for good ─► as any member
+//! ```
+//!
+//! It holds what it has applied, and no more: relay logs are thrown away whenever the applier has stood still. Nobody waits for them.
+
+use std::time::Duration;
+
+use regent_core::Position;
+use regent_core::position::GtidSet;
+
+use super::Mysql;
+use super::log_place::{self, LogPlace};
+use super::primary::end_torn_group;
+use super::replica::{ATTACH, RESERVE, replica_flag, see_attached};
+use super::state::State;
+use crate::error::{EngineError, Fault};
+use crate::my_session::{Call, Session, literal};
+use crate::types::Upstream;
+
+const LOOK_AGAIN: Duration = Duration::from_millis(5);
+/// The old server after a take-over, if it is still there. The rest of the call is for what follows if not.
+const ANSWERS: Duration = Duration::from_secs(1);
+
+pub(super) const NO_PLACE: &str = "its place in the log of the server outside is not known";
+
+/// Whether the last transaction that came whole is still to be applied. They commit in their order.
+const BEHIND: &str = "SELECT s.LAST_QUEUED_TRANSACTION <> '' AND NOT EXISTS (SELECT 1 \
+    FROM performance_schema.replication_applier_status_by_worker w WHERE w.CHANNEL_NAME = '' \
+    AND w.LAST_APPLIED_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP = s.LAST_QUEUED_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP) AS behind \
+    FROM performance_schema.replication_connection_status s WHERE s.CHANNEL_NAME = ''";
+
+/// Each worker notes a transaction's end in that transaction, so the latest of all is true after a crash and in a clone, too. The
+/// server's own status tells the last checkpoint only. Of XA transactions it is noted just after the commit: one may come again.
+const PLACES: &str = "SELECT Master_log_name AS file, Master_log_pos AS offset FROM mysql.slave_relay_log_info WHERE Channel_name = '' \
+    UNION ALL SELECT Master_log_name, Master_log_pos FROM mysql.slave_worker_info WHERE Channel_name = ''";
+
+/// How far a channel that counts as `name` has applied, and whether more waits.
+pub(super) async fn applied(name: &str, session: &mut Session, call: &Call) -> Result<(Option<LogPlace>, bool), EngineError> {
+    // In this order: where nothing waits, the place is the last one.
+    let rows = session.rows(call, &format!("{BEHIND}; {PLACES}")).await?;
+    let places = rows.iter().filter_map(|row| LogPlace::new(name, row.text("file"), row.number("offset")?));
+    Ok((places.reduce(LogPlace::or_later), rows.iter().any(|row| row.flag("behind"))))
+}
+
+/// Waits for `reach` as long as there is time, and says so; `false` at once where this server has no such channel.
+pub(super) async fn wait_for(reach: &GtidSet, session: &mut Session, call: &Call) -> Result<bool, EngineError> {
+    loop {
+        let state = State::read(session, call).await?;
+        if state.place().is_none() {
+            return Ok(false);
+        }
+        if state.held().contains(reach) || call.left() <= RESERVE {
+            return Ok(true);
+        }
+        tokio::time::sleep(LOOK_AGAIN).await;
+    }
+}
+
+/// Why a member that is beyond the last write is no heir: a log that was reset has begun with lower places.
+pub(super) fn overshoots(state: &State, reach: &Position) -> Option<String> {
+    let (place, Position::Mysql(reach)) = (state.place()?, reach) else { return None };
+    let why = "it is beyond the end of the old server's log: take over again; if that log was reset, `regentctl reinit --force` each member";
+    (!reach.contains(&place.gtids())).then(|| why.to_owned())
+}
+
+/// Whether a server without such a channel lacks what only a place could ask for. By GTIDs it would be passed over.
+pub(super) fn has_lost_its_place(state: &State, outside: &Upstream) -> bool {
+    let Some(Position::Mysql(position)) = &outside.primary_position else { return false };
+    log_place::is_mentioned(&position.minus(&state.held()).to_string())
+}
+
+/// Ends the channel: its place counts as executed from here on. Safe to repeat. A member that stopped earlier lacks what no log has,
+/// and is copied anew.
+pub(super) async fn settle(session: &mut Session, call: &Call) -> Result<(), EngineError> {
+    let state = stand_still(session, call).await?;
+    let skipped = state.held().minus(&state.executed);
+    if skipped.count() > 0 {
+        session.run(call, &format!("SET GLOBAL gtid_purged = {}", literal(&format!("+{skipped}")))).await?;
+    }
+    Ok(session.run(call, "RESET REPLICA ALL").await?)
+}
+
+async fn stand_still(session: &mut Session, call: &Call) -> Result<State, EngineError> {
+    session.run(call, "STOP REPLICA IO_THREAD").await?;
+    end_torn_group(session, call).await?;
+    State::read_after("STOP REPLICA", session, call).await
+}
+
+impl Mysql {
+    /// See [`crate::Engine::follow`], of the server outside; `near` is the way there.
+    pub(super) async fn go_on_by_position(
+        &self,
+        state: &State,
+        near: &Upstream,
+        session: &mut Session,
+        call: &Call,
+    ) -> Result<(), EngineError> {
+        let flag = replica_flag(near);
+        match state.channel.as_ref().filter(|channel| channel.applier_on && self.points_at(channel, near)) {
+            Some(channel) if channel.receiver == "ON" => return Ok(()),
+            Some(_) => session.run(call, &format!("STOP REPLICA IO_THREAD; {flag}; START REPLICA IO_THREAD")).await?,
+            None => {
+                // Any server's log has such a place; only a position tells that it is the same server.
+                if near.primary_position.is_none() {
+                    return Err(call.error(Fault::Refused, "no leader has told yet what the server outside holds"));
+                }
+                let state = stand_still(session, call).await?;
+                let lost = || call.error(Fault::Diverged, NO_PLACE);
+                let (options, place) = (self.receiver_options(near), state.place().ok_or_else(lost)?.options());
+                let sql = format!("RESET REPLICA ALL; {flag}; CHANGE REPLICATION SOURCE TO {options}, {place}; START REPLICA");
+                session.run(call, &sql).await?;
+                self.config.replication_password.give();
+            }
+        }
+        see_attached(session, &near.superseded, ATTACH, call).await
+    }
+}
+
+/// Before it follows a member. What it lacks of the old server's log only that one can give, and does while it runs.
+pub(super) async fn leave(state: &State, primary: &Upstream, session: &mut Session, call: &Call) -> Result<(), EngineError> {
+    let lacks = match (state.place(), &primary.primary_position) {
+        (Some(place), Some(Position::Mysql(position))) => place.is_short_of(position),
+        _ => false,
+    };
+    if lacks && state.channel.as_ref().is_some_and(|channel| channel.applier_on && !channel.diverged()) {
+        session.run(call, "SET @started = NOW(6); START REPLICA IO_THREAD").await?;
+        if let Err(error) = see_attached(session, &primary.superseded, ANSWERS, call).await {
+            tracing::debug!(%error, "The server outside gives no more");
+        }
+        let now = State::read(session, call).await?;
+        if now.channel.as_ref().is_some_and(|channel| channel.receiver == "ON" || !channel.drained(&now.executed)) {
+            return Err(call.error(Fault::Refused, "it receives the rest of what the server outside wrote, and follows then"));
+        }
+    }
+    settle(session, call).await
+}
