@@ -12,6 +12,7 @@ mod logical;
 pub mod move_in;
 mod old;
 mod postgres;
+mod provider;
 pub mod site;
 mod snapshot;
 

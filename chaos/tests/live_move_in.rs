@@ -26,6 +26,13 @@ fn a_busy_server_moves_into_a_cluster_and_no_row_is_lost() {
     if engine == EngineKind::Postgres && older.is_some() {
         moved.args(["--logical", "--interrupt", "--rounds=3", &format!("--seed={seed}")]);
     }
+    // Every other time, too, a provider runs it, or it has no GTIDs.
+    if engine != EngineKind::Postgres && seed / 18 % 2 == 1 {
+        moved.arg("--managed");
+    }
+    if engine == EngineKind::Mysql && seed / 36 % 2 == 1 {
+        moved.arg("--by-position");
+    }
     let ended = moved.status().expect("run regent-chaos");
     assert!(ended.success(), "the move failed: {ended}");
 }

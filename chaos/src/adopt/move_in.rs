@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 
 use super::old::{OldServer, write};
 use super::snapshot::{Session, Snapshot, Way};
-use super::{FIRST, postgres};
+use super::{FIRST, postgres, provider};
 use crate::cluster::{Cluster, Source};
 use crate::options::ClusterOptions;
 
@@ -57,9 +57,15 @@ pub struct Options {
     /// By logical replication (PostgreSQL).
     #[arg(long, conflicts_with = "by_hand")]
     pub logical: bool,
-    /// The cluster's login there is no superuser, as with a managed database.
-    #[arg(long, requires = "logical")]
+    /// The cluster's login there is no superuser, as with a managed database. PostgreSQL needs --logical then.
+    #[arg(long)]
     pub managed: bool,
+    /// The old server has no GTIDs (MySQL).
+    #[arg(long, conflicts_with = "logical")]
+    pub by_position: bool,
+    /// One member is down during the take-over.
+    #[arg(long, conflicts_with_all = ["logical", "lost"])]
+    pub one_away: bool,
     /// The primary is killed in each take-over, until one succeeds.
     #[arg(long, requires = "logical", conflicts_with = "lost")]
     pub interrupt: bool,
@@ -77,6 +83,10 @@ pub struct Options {
 /// What went wrong, with the ends of the logs.
 pub async fn run(options: &Options) -> Result<u8> {
     ensure!(!options.logical || options.cluster.engine == EngineKind::Postgres, "--logical needs --engine postgres");
+    let engine = options.cluster.engine;
+    ensure!(!options.managed || options.logical || engine != EngineKind::Postgres, "--managed needs --logical with PostgreSQL");
+    ensure!(!options.managed || options.logical || !options.lost, "nobody could close a managed server that comes back");
+    ensure!(!options.by_position || engine == EngineKind::Mysql, "--by-position needs --engine mysql");
     let cluster = options.cluster.builder()?.idle(true).start().await.context("prepare the cluster")?;
     let played =
         if options.logical { Box::pin(super::logical::play(&cluster, options)).await } else { play(&cluster, options).await };
@@ -91,13 +101,23 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
     let source = older.as_ref().unwrap_or_else(|| cluster.source());
     let data = cluster.base().join("old-data");
     let mut old = OldServer::make_of(cluster, source, "old", &data, port).context("set the old server up")?;
+    let by_hand = options.by_hand || options.managed;
+    if options.by_position {
+        write(
+            &old.etc.join("conf.d/plain.cnf"),
+            "[mysqld]\ngtid_mode = OFF\nenforce_gtid_consistency = OFF\nmax_binlog_size = 256K\n",
+        )?;
+    }
+    if options.managed {
+        write(&old.etc.join("conf.d/small.cnf"), "[mysqld]\nperformance_schema = OFF\n")?;
+    }
     old.start().await?;
     old.fill(options.rows).await.context("fill the old server")?;
     let first = old.snapshot().await?;
-    name_old_server(&old, port, options.by_hand)?;
+    name_old_server(&old, port, by_hand)?;
     say(&format!("an ordinary server runs: {}", first.summary()));
 
-    mend(&old).await?;
+    mend(&old, options).await?;
     let before = old.snapshot().await?;
     let asked = regent(cluster, &[])?;
     let said = words(&asked);
@@ -131,6 +151,9 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
     }
     ensure!(member.texts("INSERT INTO moved VALUES (0, 0)").await.is_err(), "a member takes writes");
 
+    if options.managed {
+        provider::beat(&old).await?;
+    }
     cluster.stop_member(FIRST)?;
     if others > 1 {
         cluster.wait_until("the others go on", WHOLE, |view| follow(view, others - 1)).await?;
@@ -160,9 +183,19 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
     }
 
     let plan = regentctl(cluster, &["take-over", "--dry-run"])?;
-    ensure!(plan.status.success() != options.by_hand, "the dry run: {}", words(&plan));
+    ensure!(plan.status.success() != by_hand, "the dry run: {}", words(&plan));
+    let away = cluster.databases().last().map(|member| member.id).filter(|_| options.one_away);
+    if let Some(away) = away {
+        cluster.stop_member(away)?;
+        cluster
+            .wait_until("the others go on", WHOLE, |view| {
+                view.leader.is_some_and(|leader| leader != away) && outside_answers(view)
+            })
+            .await?;
+        writers.go_on().await.context("without one member")?;
+    }
     writers.longest_gap();
-    let taken = if options.by_hand { close_by_hand(&old).await? } else { regentctl(cluster, &["take-over", "--yes"])? };
+    let taken = if by_hand { close_by_hand(&old, options).await? } else { regentctl(cluster, &["take-over", "--yes"])? };
     ensure!(taken.status.success(), "regentctl take-over: {}", words(&taken));
     writers.go_on().await.context("after the take-over")?;
     say(words(&taken).trim());
@@ -172,8 +205,11 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
         let login = Way::postgres(port, "postgres").texts("SELECT 1").await;
         ensure!(login.is_err(), "the account that the cluster was given gets into the old server still");
     }
+    away.map(|away| cluster.start_member(away)).transpose()?;
     let view = cluster.wait_healthy(WHOLE).await?;
     let primary = view.primary.context("no primary")?;
+    let (copies, needed) = (copies(cluster)?, others + usize::from(options.one_away && options.by_position));
+    ensure!(copies == needed || cluster.engine() == EngineKind::Postgres, "{copies} copies were made, and {needed} needed");
     let gap = writers.longest_gap();
     say(&format!("{primary} serves; no writer waited longer than {:.2} s", gap.as_secs_f64()));
     let after = Snapshot::of_member(cluster, primary).await?;
@@ -194,8 +230,21 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
     let next = cluster.primary().await?;
     let way = Way::application(cluster, cluster.member(next)?.ports.database);
     say(&format!("the primary was killed, {next} serves: {}", every_row(&way, &told).await?));
+    for member in cluster.databases() {
+        let (way, until) = (Way::application(cluster, member.ports.database), Instant::now() + WHOLE);
+        while let Err(error) = every_row(&way, &told).await {
+            ensure!(Instant::now() < until, "on {}: {error:#}", member.id);
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    }
     ensure!(gap < GAP, "nobody could write for {gap:?}");
     Ok(())
+}
+
+/// How often members have copied. A wrong position is healed by a copy, and would not show else.
+fn copies(cluster: &Cluster) -> Result<usize> {
+    let logs = std::fs::read_dir(cluster.base().join("logs"))?.flatten().filter_map(|log| std::fs::read(log.path()).ok());
+    Ok(logs.map(|log| String::from_utf8_lossy(&log).matches("The copy is in place").count()).sum())
 }
 
 /// Nobody may say that it is lost while it answers; and once it is, it never takes writes again.
@@ -219,13 +268,21 @@ async fn lose(cluster: &Cluster, old: &mut OldServer<'_>, port: u16) -> Result<(
 }
 
 /// People close it once the command waits for them.
-async fn close_by_hand(old: &OldServer<'_>) -> Result<Output> {
+async fn close_by_hand(old: &OldServer<'_>, options: &Options) -> Result<Output> {
     let mut waits = regentctl_command(old.cluster, &["take-over", "--when-possible", "--yes"])?;
     let mut waits = waits.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().context("run regentctl")?;
     let (mut told, mut said) = (BufReader::new(waits.stderr.take().context("its words")?), String::new());
     told.read_line(&mut said)?;
     ensure!(said.contains("people close it themselves"), "regentctl does not wait for people: {said}");
-    old.way()?.texts("SET PERSIST super_read_only = ON").await.context("close the old server")?;
+    if options.managed {
+        provider::close(old).await?;
+    } else {
+        // Its log ends with a file that has no transaction.
+        for statement in ["SET GLOBAL read_only = ON", "FLUSH NO_WRITE_TO_BINLOG BINARY LOGS", "SET PERSIST super_read_only = ON"]
+        {
+            old.way()?.texts(statement).await.context("close the old server")?;
+        }
+    }
     Ok(waits.wait_with_output()?)
 }
 
@@ -250,12 +307,18 @@ pub(super) fn change_settings(cluster: &Cluster, change: impl Fn(&mut Value)) ->
 }
 
 /// Does what the first answer says.
-async fn mend(old: &OldServer<'_>) -> Result<()> {
+async fn mend(old: &OldServer<'_>, options: &Options) -> Result<()> {
     let is_postgres = old.cluster.engine() == EngineKind::Postgres;
     let way = if is_postgres { Way::postgres(old.port()?, "postgres") } else { old.way()? };
     if !is_postgres {
         way.texts(&format!("CREATE USER {MOVER}@'%' IDENTIFIED BY '{}'", postgres::PASSWORD)).await?;
-        way.texts(&format!("GRANT ALL ON *.* TO {MOVER}@'%' WITH GRANT OPTION")).await?;
+        if options.managed {
+            let said = words(&regent(old.cluster, &[])?);
+            ensure!(said.contains("the login lacks rights") && said.contains("TRIGGER"), "regent move-in: {said}");
+            provider::admit(old, MOVER).await?;
+        } else {
+            way.texts(&format!("GRANT ALL ON *.* TO {MOVER}@'%' WITH GRANT OPTION")).await?;
+        }
     }
     let refused = regent(old.cluster, &[])?;
     let (said, expected) = (words(&refused), if is_postgres { "does not let members in" } else { "cannot be opened without" });
@@ -276,6 +339,7 @@ async fn mend(old: &OldServer<'_>) -> Result<()> {
             &["SET GLOBAL binlog_format = ROW"]
         }
         // Its releases differ in what they begin with.
+        EngineKind::Mysql if options.by_position => &[],
         EngineKind::Mysql if way.texts("SELECT @@GLOBAL.gtid_mode").await? == ["ON"] => &[],
         EngineKind::Mysql => &[
             "SET PERSIST enforce_gtid_consistency = ON",

@@ -150,7 +150,7 @@ impl Snapshot {
         let who = |row: &str| row.split(" | ").next().unwrap_or_default().to_owned();
         if let Some(rights) = self.facts.get_mut("rights") {
             let almighty: BTreeSet<String> =
-                rights.iter().filter(|row| row.contains(" | SUPER | ")).map(|row| who(row)).collect();
+                rights.iter().filter(|row| row.contains(" | CREATE USER | ")).map(|row| who(row)).collect();
             rights.retain(|row| !almighty.contains(&who(row)) && !row.starts_with("'mysql."));
         }
         self
