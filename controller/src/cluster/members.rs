@@ -41,6 +41,9 @@ pub struct Member {
     /// Why it is not healthy; empty when all is well.
     #[serde(default)]
     pub why_not: String,
+    /// Age of what it has applied, ms; `None` where that is not known.
+    #[serde(default)]
+    pub lag_ms: Option<u64>,
     /// `pod.service.namespace.svc:port`.
     #[serde(default)]
     pub peer_address: String,

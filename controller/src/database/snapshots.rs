@@ -6,6 +6,7 @@
 //!
 //! All that is known stands in these objects: whoever looks next goes on.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
@@ -21,6 +22,7 @@ use super::plan::{SOON, Step};
 use super::recovery::{maker, note};
 use super::state::Seen;
 use super::template::MAKER;
+use crate::cluster::members::{Member, View};
 use crate::cluster::objects::{Kind, Object};
 use crate::names;
 
@@ -139,6 +141,14 @@ pub(super) fn pause(seen: &Seen) -> Duration {
     }
 }
 
+/// Whose volume is taken: it must hold what was acknowledged before the wish, so the replica that lags least, by whole seconds.
+fn freshest(view: &View) -> Option<&str> {
+    let healthy = view.members.iter().filter(|member| member.state == "streaming" && member.why_not.is_empty());
+    let seconds = |member: &Member| member.lag_ms.unwrap_or(0) / 1000;
+    let best = healthy.max_by_key(|member| (Reverse(seconds(member)), &member.name));
+    best.map(|member| member.name.as_str()).or_else(|| maker(view))
+}
+
 /// Whether nothing more will become of it.
 pub(super) fn is_over(backup: &Backup) -> bool {
     matches!(backup.state().state.as_str(), "Verified" | "Ready" | "Failed")
@@ -209,7 +219,7 @@ impl Wish {
             let state = BackupState { state: state.to_owned(), says: says.to_owned(), ..before.clone() };
             note(backup, state).into_iter().collect::<Vec<Step>>()
         };
-        let member = seen.view.as_ref().and_then(maker).map(str::to_owned);
+        let member = seen.view.as_ref().and_then(freshest).map(str::to_owned);
         let volume = match &self.volume {
             Ok(Some(volume)) if volume.foreign => {
                 return is("Failed", &format!("a VolumeSnapshot {name} was made by somebody else: choose another name"));

@@ -96,3 +96,13 @@ fn a_snapshot_is_of_the_version_that_its_member_has() {
         assert_eq!(snapshot.body["metadata"]["annotations"][VERSION], expected, "{own}");
     }
 }
+
+#[test]
+fn a_replica_that_lags_is_not_waited_for_while_another_one_does_not() {
+    let chosen = |lag_ms| {
+        let mut view = healthy(&database(json!({ "engine": "mysql" }))).view.unwrap();
+        view.members.iter_mut().find(|member| member.name == "shop-2").unwrap().lag_ms = Some(lag_ms);
+        freshest(&view).map(str::to_owned).unwrap()
+    };
+    assert_eq!([chosen(300), chosen(90_000)], ["shop-2", "shop-1"]);
+}
