@@ -9,6 +9,7 @@ pub(crate) mod family;
 mod family_facts;
 pub(crate) mod family_outside;
 mod family_settings;
+mod touched;
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -60,6 +60,8 @@ pub(super) const TUNED: &[&str] = &[
     "max_connections",
     "innodb_buffer_pool_size",
     "long_query_time",
+    "wait_timeout",
+    "sort_buffer_size",
     "time_zone",
     "lower_case_table_names",
     "character_set_server",
@@ -103,6 +105,8 @@ character-set-server = latin1
 innodb_page_size = 8K
 event_scheduler = ON
 long_query_time = 4
+wait_timeout = 7777
+sort_buffer_size = 1M
 ";
 
 pub(super) fn make(old: &OldServer<'_>) -> Result<()> {
@@ -155,6 +159,8 @@ pub(super) async fn fill(old: &OldServer<'_>, engine: EngineKind, rows: u32) -> 
         format!("CREATE USER {}@'%' IDENTIFIED BY '{}'", app.user, app.password),
         format!("GRANT ALL ON {}.* TO {}@'%'", app.database, app.user),
         more.to_owned(),
+        // MySQL forgets by this that its file has set it.
+        "SET SESSION sort_buffer_size = 65536".to_owned(),
     ];
     for statement in &statements {
         way.texts(statement).await.with_context(|| statement.clone())?;

@@ -1,6 +1,6 @@
 //! What a running MySQL or MariaDB server is asked, and what it answered.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use regent_core::EngineKind;
@@ -47,6 +47,8 @@ pub(super) struct Login {
 pub(super) struct Facts {
     pub(super) variables: BTreeMap<String, String>,
     pub(super) given: Vec<Given>,
+    /// Variables that a session can set for itself (MySQL).
+    pub(super) of_sessions: BTreeSet<String>,
     pub(super) plugins: Vec<Plugin>,
     pub(super) logins: Vec<Login>,
     pub(super) databases: Vec<String>,
@@ -82,6 +84,8 @@ const MYSQL_GIVEN: &str = "SELECT i.VARIABLE_NAME AS name, g.VARIABLE_VALUE AS v
 /// The running server's own list has those that were persisted since its start as changed at run time.
 const MYSQL_PERSISTED: &str =
     "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS value, 'PERSISTED' AS source FROM performance_schema.persisted_variables";
+const MYSQL_OF_SESSIONS: &str = "SELECT VARIABLE_NAME AS name FROM performance_schema.variables_by_thread WHERE THREAD_ID = (SELECT THREAD_ID FROM performance_schema.threads \
+    WHERE PROCESSLIST_ID = CONNECTION_ID())";
 const MARIADB_GIVEN: &str = "SELECT LOWER(VARIABLE_NAME) AS name, GLOBAL_VALUE AS value, GLOBAL_VALUE_ORIGIN AS source \
     FROM information_schema.SYSTEM_VARIABLES WHERE GLOBAL_VALUE_ORIGIN NOT IN ('COMPILE-TIME', 'AUTO')";
 
@@ -134,8 +138,10 @@ impl Facts {
         let pick = |mysql, mariadb| if is_mysql { mysql } else { mariadb };
         let variables = asker.rows("SHOW GLOBAL VARIABLES").await?;
         let mut given = bare.rows(&call, pick(MYSQL_GIVEN, MARIADB_GIVEN)).await?;
+        let mut of_sessions = BTreeSet::new();
         if is_mysql {
             given.extend(bare.rows(&call, MYSQL_PERSISTED).await?);
+            of_sessions.extend(asker.names(MYSQL_OF_SESSIONS).await?);
         }
         let installed = asker.names("SELECT name FROM mysql.plugin").await?;
         let plugins = asker
@@ -183,6 +189,7 @@ impl Facts {
                 .map(|row| (row.text("Variable_name").to_lowercase(), row.text("Value").to_owned()))
                 .collect(),
             given: given.iter().map(Given::read).collect(),
+            of_sessions,
             plugins: plugins.iter().map(|row| Plugin::read(row, &installed)).collect(),
             logins: logins.iter().map(Login::read).collect(),
             databases: asker.names(&databases).await?,

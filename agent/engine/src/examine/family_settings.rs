@@ -7,6 +7,7 @@ use regent_core::{EngineKind, server_settings};
 
 use super::family_facts::{Facts, Login};
 use super::is_taken;
+use super::touched::{self, Touched};
 
 /// What becomes of each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -87,13 +88,19 @@ impl Settings {
                 all.taken.insert(name, value);
             } else if given.at_run_time {
                 let lasts = facts.given.iter().any(|other| other.name == name && !other.at_run_time);
-                all.fleeting.extend((!lasts).then(|| format!("{name}={value}")));
+                match touched::judge(kind, &name, &value, facts.of_sessions.contains(&name)) {
+                    _ if lasts => {}
+                    Touched::Usual => {}
+                    Touched::Comes(option) => drop(all.come.insert(option, value)),
+                    Touched::Fleeting => all.fleeting.push(format!("{name}={value}")),
+                }
             } else {
                 all.come.insert(name, value);
             }
         }
         for name in STAY {
             if let Some(value) = facts.variables.get(name) {
+                all.come.remove(&format!("loose_{name}"));
                 all.come.insert(name.to_owned(), value.clone());
             }
         }
@@ -102,7 +109,7 @@ impl Settings {
             all.come.remove("binlog_expire_logs_seconds");
         }
         for (variable, usual, option) in HIDDEN {
-            all.come.remove(variable);
+            all.come.retain(|name, _| name.trim_start_matches("loose_") != variable);
             if let Some(value) = facts.variables.get(variable).filter(|value| *value != usual) {
                 all.come.insert(option.to_owned(), value.clone());
             }
@@ -202,6 +209,16 @@ mod tests {
         let old = Facts { given: vec![Given { at_run_time: true, ..given("long_query_time", "2") }], ..Facts::default() };
         let all = Settings::of(EngineKind::Mysql, &old);
         assert_eq!((all.fleeting, all.come.len()), (vec!["long_query_time=2".to_owned()], 0));
+    }
+
+    #[test]
+    fn what_a_session_of_mysql_has_set_for_itself_keeps_the_servers_value() {
+        let touched = [("wait_timeout", "7777"), ("autocommit", "ON"), ("sort_buffer_size", "1048576"), ("sql_mode", "ANSI")];
+        let given = touched.iter().map(|(name, value)| Given { at_run_time: true, ..given(name, value) }).collect();
+        let of_sessions = touched.iter().map(|(name, _)| (*name).to_owned()).collect();
+        let all = Settings::of(EngineKind::Mysql, &Facts { given, of_sessions, ..facts(&[("sql_mode", "ANSI")]) });
+        assert_eq!(all.come.keys().collect::<Vec<_>>(), ["loose_sort_buffer_size", "sql_mode", "wait_timeout"]);
+        assert_eq!(all.fleeting, Vec::<String>::new());
     }
 
     #[test]

@@ -1,0 +1,59 @@
+//! A variable that the server calls changed while it ran. MySQL says so, too, once any session has set it for itself, and has forgotten
+//! then that a file gave it. Regent's own sessions ([`crate::my_setup`]) and most drivers do that.
+
+use regent_core::EngineKind;
+
+/// Options that Regent's sessions set, and what they are where nobody gave them.
+const USUAL: [(&str, &str); 12] = [
+    ("autocommit", "ON"),
+    ("completion_type", "NO_CHAIN"),
+    ("default_storage_engine", "InnoDB"),
+    ("group_concat_max_len", "1024"),
+    ("innodb_lock_wait_timeout", "50"),
+    ("interactive_timeout", "28800"),
+    ("lc_messages", "en_US"),
+    ("lock_wait_timeout", "31536000"),
+    ("max_execution_time", "0"),
+    ("net_read_timeout", "30"),
+    ("net_write_timeout", "60"),
+    ("wait_timeout", "28800"),
+];
+
+/// Variables of sessions that no file can give.
+const NO_OPTIONS: [&str; 11] = [
+    "character_set_database",
+    "collation_database",
+    "profiling",
+    "sql_auto_is_null",
+    "sql_big_selects",
+    "sql_notes",
+    "sql_quote_show_create",
+    "sql_safe_updates",
+    "sql_select_limit",
+    "sql_warnings",
+    "unique_checks",
+];
+
+/// What becomes of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Touched {
+    /// Nobody need say it.
+    Usual,
+    /// A file may have given it: it comes along, as this option.
+    Comes(String),
+    /// Somebody has set it for all, until the next start.
+    Fleeting,
+}
+
+/// `value` is the server's own; `of_sessions`: a session can set it for itself.
+pub(super) fn judge(kind: EngineKind, name: &str, value: &str, of_sessions: bool) -> Touched {
+    match USUAL.iter().find(|(known, _)| *known == name) {
+        _ if kind != EngineKind::Mysql => Touched::Fleeting,
+        Some((_, usual)) if *usual == value => Touched::Usual,
+        Some(_) => Touched::Comes(name.to_owned()),
+        None if NO_OPTIONS.contains(&name) => Touched::Usual,
+        // It may be no option either, and must not keep a server from starting.
+        None if of_sessions => Touched::Comes(format!("loose_{name}")),
+        None => Touched::Fleeting,
+    }
+}
