@@ -44,9 +44,8 @@ spec:
             - -ec
             - |
               case $(cat /etc/hostname) in *-[PODS]) ;; *) exit 0 ;; esac
-              if [ -e MOUNT/regent ] || [ -e MOUNT/before-regent ] || [ -e MOUNT/begun ]; then exit 0; fi
+              if [ -e MOUNT/regent ] || [ -e MOUNT/before-regent ] || [ -d FOLDER/mysql ] || [ -s FOLDER/PG_VERSION ]; then exit 0; fi
               FIRST
-              touch MOUNT/begun
           volumeMounts: [{ name: data, mountPath: MOUNT }]
       containers:
         - name: db
