@@ -61,9 +61,17 @@ pub(crate) struct LoadOptions {
     /// Where the servers keep their data: all on this machine's disk, or each on a disk of its own, played by memory.
     #[arg(long, value_enum, default_value_t = Disks::Shared)]
     disks: Disks,
+    /// A server setting for Regent's side, to see what it costs; may be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
+    set: Vec<(String, String)>,
     /// Writes all figures to this file, as JSON.
     #[arg(long, env = "REPORT")]
     report: Option<PathBuf>,
+}
+
+fn setting(text: &str) -> Result<(String, String)> {
+    let (name, value) = text.split_once('=').context("write NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Where the servers keep their data.
@@ -95,7 +103,7 @@ async fn measure(options: &LoadOptions, figures: &mut Figures) -> Result<()> {
     let tool = Tool::find(options.engine, options.rows)?;
     println!("{}: {}; {}", options.engine, tool.name(), options.length());
     let clients = options.clients.iter().copied().max().unwrap_or_default();
-    let stage = Stage::build(options.engine, &tool, options.disks == Disks::Memory, clients).await?;
+    let stage = Stage::build(options.engine, &tool, options.disks == Disks::Memory, clients, &options.set).await?;
     let measured = Box::pin(play(options, figures, &stage, &tool)).await;
     if measured.is_err() {
         eprintln!("{}", stage.story());

@@ -4,6 +4,7 @@
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _};
+use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
@@ -17,6 +18,7 @@ pub(crate) const SIZE: u64 = 16 << 20;
 const ITEMS: usize = 4096;
 /// Zeros of this length are left out of the file.
 const HOLE: usize = 64 << 10;
+static ZEROS: [u8; HOLE] = [0; HOLE];
 
 /// Something in the directory, or a piece of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,10 +160,14 @@ fn put(path: &Path, mode: u32, size: u64, mut offset: u64, bytes: &[u8]) -> io::
     file.set_permissions(PermissionsExt::from_mode(mode))?;
     file.set_len(size)?;
     for some in bytes.chunks(HOLE) {
-        if some.iter().any(|byte| *byte != 0) {
+        if *some != ZEROS[..some.len()] {
             file.write_all_at(some, offset)?;
         }
         offset += some.len() as u64;
+    }
+    if let Some(length) = NonZeroU64::new(bytes.len() as u64).filter(|_| bytes.len() > HOLE) {
+        // The disk begins with these while the next ones are unpacked, not at the sync in the end. It is advice only.
+        let _unheard = rustix::fs::fadvise(&file, offset - length.get(), Some(length), rustix::fs::Advice::DontNeed);
     }
     Ok(())
 }

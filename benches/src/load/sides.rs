@@ -75,11 +75,20 @@ fn size_of_server(cluster: &Cluster) -> Result<Vec<String>> {
 
 impl Stage {
     /// Starts three servers without agents, three with them, and HAProxy before the latter.
-    pub(super) async fn build(engine: EngineKind, tool: &Tool, in_memory: bool, clients: u32) -> Result<Self> {
+    pub(super) async fn build(
+        engine: EngineKind,
+        tool: &Tool,
+        in_memory: bool,
+        clients: u32,
+        settings: &[(String, String)],
+    ) -> Result<Self> {
         println!("starts plain replication, a cluster and HAProxy; {} rows for {}", tool.rows(), tool.name());
         let volume = in_memory.then_some(VOLUME);
         let places = crate::sessions::places(clients);
         let mut builder = Cluster::builder(engine).server_setting("max_connections", places);
+        for (name, value) in settings {
+            builder = builder.server_setting(name, value);
+        }
         for id in 1..=3 {
             builder = volume.into_iter().fold(builder, |builder, mib| builder.small_volume(MemberId(id), mib));
         }

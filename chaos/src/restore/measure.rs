@@ -72,6 +72,7 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
     regent(cluster, &settings, &["restore", "--dry-run", "--latest"]).await?;
     println!("{:.2} s for the answer to a wish", began.elapsed().as_secs_f64());
 
+    settled(cluster).await?;
     let record = Arc::new(Record::create(cluster.base().join("acknowledgements"))?);
     let writers = Workload::start(&targets, &record, Load::saturated())?;
     let (used, stored, began) = (archives.processor_time()?, stored_bytes(cluster).await?, Instant::now());
@@ -90,6 +91,8 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
     let scratch = Scratch::new(cluster, &targets)?;
     let args = place.args();
     let args: Vec<&str> = args.iter().map(String::as_str).chain(["--latest"]).collect();
+    // What the dead members left unwritten is not the restore's.
+    rustix::fs::sync();
     let began = Instant::now();
     let said = scratch.restore(&args).await?;
     println!("{:.1} s for the whole restore", began.elapsed().as_secs_f64());
@@ -118,6 +121,21 @@ async fn stored_bytes(cluster: &Cluster) -> Result<u64> {
     Ok(told(cluster).await?.stored_bytes)
 }
 
+/// Until the base and the log of the filling are in the store's figures: they are not what writers cost.
+async fn settled(cluster: &Cluster) -> Result<()> {
+    let (mut last, until) = (None, Instant::now() + STORED);
+    loop {
+        let now = told(cluster).await?;
+        // An idle server writes a little.
+        let rests = last.replace(now.stored_bytes).is_some_and(|last| now.stored_bytes.abs_diff(last) < 1 << 20);
+        if rests && !now.bases.is_empty() && now.doing.is_empty() {
+            return Ok(());
+        }
+        ensure!(Instant::now() < until, "the store does not come to rest");
+        sleep(Duration::from_secs(INTERVAL + 1)).await;
+    }
+}
+
 /// The worst instant for everything to be lost.
 async fn just_before_the_next_round(cluster: &Cluster) -> Result<()> {
     let (before, until) = (told(cluster).await?.stored_ms, Instant::now() + STORED);
@@ -139,7 +157,7 @@ async fn fill(targets: &Targets, mib: u32) -> Result<()> {
         ("md5(random()::text)", "SELECT i FROM generate_series(1, 1000) i".to_owned())
     } else {
         (
-            "md5(rand())",
+            "left(sha2(rand(), 256), 32)",
             "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1000) SELECT i FROM n".to_owned(),
         )
     };
@@ -161,6 +179,7 @@ fn seconds_of(said: &str, step: &str) -> Option<f64> {
 /// How long `cp` takes for the same files, until they are on the disk.
 fn copy(data: &std::path::Path) -> Result<f64> {
     let copy = data.with_extension("copy");
+    rustix::fs::sync();
     let began = Instant::now();
     for (program, args) in
         [("cp", vec!["-a".as_ref(), data.as_os_str(), copy.as_os_str()]), ("sync", vec!["-f".as_ref(), copy.as_os_str()])]
