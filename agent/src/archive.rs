@@ -231,7 +231,8 @@ impl Archive {
                 over = Over::Changed;
                 break;
             }
-            let next = Instant::now() + Duration::from_secs(self.backup.interval_s);
+            // A tenth is left for the upload: the interval is what may be lost.
+            let next = Instant::now() + Duration::from_secs(self.backup.interval_s) / 10 * 9;
             let round = async {
                 let done = self.round().await;
                 self.status.trouble(done.err().map(|error| format!("{error:#}")));

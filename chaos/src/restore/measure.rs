@@ -24,6 +24,8 @@ use crate::workload::{FIRST_TABLE, Load, Session, Targets, Workload, prepare_tab
 
 /// How often the log is stored unless somebody says otherwise, s.
 const INTERVAL: u64 = 5;
+/// A moment less than lies between the beginnings of two rounds.
+const ROUND: Duration = Duration::from_millis(INTERVAL * 900 - 50);
 /// For a statement that writes a MiB.
 const WRITE: Duration = Duration::from_secs(60);
 /// Long enough that nobody comes back.
@@ -145,7 +147,7 @@ async fn just_before_the_next_round(cluster: &Cluster) -> Result<()> {
     }
     let stored = Duration::from_millis(told(cluster).await?.stored_ms.context("an instant")?);
     let age = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH + stored).unwrap_or_default();
-    sleep(Duration::from_secs(INTERVAL).saturating_sub(age)).await;
+    sleep(ROUND.saturating_sub(age)).await;
     Ok(())
 }
 
