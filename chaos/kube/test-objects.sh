@@ -77,7 +77,7 @@ play() {
   within 180 'a new database as it was before the table was dropped' rows copy shop 4
   took 'a copy in another namespace, at an instant'
 
-  within 30 'an answer to the POST' ask POST /life/shop/bring-back "{\"to\": \"$at\"}"
+  kubectl -n life patch database shop --type merge -p "{\"spec\": {\"restoreTo\": \"$at\"}}" >/dev/null
   within 300 'the end of the restore in place' is /life/shop '.status.restore.over'
   within 90 'the table that was dropped, in its own database' rows life shop 4
   within 240 'three copies' is /life/shop '.status.copies == "3/3"'

@@ -314,6 +314,11 @@ automountServiceAccountToken: false
                     "pattern": "^((Mon|Tue|Wed|Thu|Fri|Sat|Sun)(,(Mon|Tue|Wed|Thu|Fri|Sat|Sun))* )?([01][0-9]|2[0-3]):[0-5][0-9]-([01][0-9]|2[0-3]):[0-5][0-9]( [A-Za-z]+(/[-+A-Za-z0-9_]+)*)?$",
                     "type": "string"
                   },
+                  "restoreTo": {
+                    "description": "Brings it back in place, once for each new value: an instant (2026-11-21T10:00:00Z), latest, or before and a transaction. Then\ndone, which removes what was kept of the time before, or undo. What it is made with counts for nothing. status.restore tells.",
+                    "nullable": true,
+                    "type": "string"
+                  },
                   "running": {
                     "default": true,
                     "description": "false: it sleeps. All servers are stopped in order, the data stay.",
@@ -572,11 +577,16 @@ automountServiceAccountToken: false
                     "type": "object"
                   },
                   "restore": {
-                    "description": "The last restore in place that was asked for by the annotation regent.dev/restore.",
+                    "description": "The last restore in place that was asked for, by spec.restoreTo or the annotation regent.dev/restore.",
                     "nullable": true,
                     "properties": {
                       "asked": {
-                        "description": "As the annotation said it.",
+                        "description": "As it was said.",
+                        "type": "string"
+                      },
+                      "beside": {
+                        "default": "",
+                        "description": "What the annotation said then, as long as it does: no wish any more.",
                         "type": "string"
                       },
                       "by": {
@@ -591,6 +601,11 @@ automountServiceAccountToken: false
                           "type": "string"
                         },
                         "type": "array"
+                      },
+                      "field": {
+                        "default": "",
+                        "description": "The last value of spec.restoreTo that was heard.",
+                        "type": "string"
                       },
                       "number": {
                         "default": "",

@@ -122,6 +122,10 @@ pub struct DatabaseSpec {
     /// What the database begins with: another one as it was, a backup, or what is in a store. Absent: it begins empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<Origin>,
+    /// Brings it back in place, once for each new value: an instant (2026-11-21T10:00:00Z), latest, or before and a transaction. Then
+    /// done, which removes what was kept of the time before, or undo. What it is made with counts for nothing. status.restore tells.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_to: Option<String>,
     /// Laid over the pod template: {spec: {tolerations: […]}, metadata: {annotations: {…}}}. Who may not make pods in the
     /// namespace may only say where they run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -264,7 +268,7 @@ pub struct DatabaseStatus {
     /// The last change of primary that was asked for by the annotation regent.dev/switchover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<Switchover>,
-    /// The last restore in place that was asked for by the annotation regent.dev/restore.
+    /// The last restore in place that was asked for, by spec.restoreTo or the annotation regent.dev/restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<BroughtBack>,
     /// The accounts of its applications, and the Secrets that have their passwords.
@@ -302,8 +306,14 @@ pub struct Switchover {
 /// A restore in place that somebody has asked for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BroughtBack {
-    /// As the annotation said it.
+    /// As it was said.
     pub asked: String,
+    /// The last value of spec.restoreTo that was heard.
+    #[serde(default)]
+    pub field: String,
+    /// What the annotation said then, as long as it does: no wish any more.
+    #[serde(default)]
+    pub beside: String,
     /// The pod whose member does it.
     #[serde(default)]
     pub by: String,

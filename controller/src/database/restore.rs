@@ -1,4 +1,4 @@
-//! A restore in place that somebody asks for by an annotation of the Database: an agent does it, and tells how far it is.
+//! A restore in place that somebody asks for by `spec.restoreTo` or an annotation of the Database: an agent does it, and tells how far it is.
 //!
 //! The old data are kept until `done`, and `undo` brings them back. Each wish counts once.
 
@@ -32,20 +32,31 @@ pub struct Told {
 
 /// Whether members are to be asked: a wish is new, or is being fulfilled.
 pub(super) fn is_open(database: &Database) -> bool {
-    let known = database.status.as_ref().and_then(|status| status.restore.as_ref());
+    let known = known(database);
     known.is_some_and(|known| !known.over) || asked(database).is_some_and(|asked| known.is_none_or(|known| known.asked != asked))
 }
 
 /// What is asked of which members, and what is written down of it before.
 pub(super) fn step(database: &Database, seen: &Seen) -> (Vec<Step>, Option<BroughtBack>) {
-    let known = database.status.as_ref().and_then(|status| status.restore.clone());
+    let (steps, noted) = answer(database, seen);
+    let before = known(database).cloned().unwrap_or_default();
+    let (field, beside) = match new_field(database) {
+        Some(field) => (field.to_owned(), annotated(database).unwrap_or_default().to_owned()),
+        None if annotated(database) == Some(&before.beside) => (before.field, before.beside),
+        None => (before.field, String::new()),
+    };
+    (steps, noted.map(|noted| BroughtBack { field, beside, ..noted }))
+}
+
+fn answer(database: &Database, seen: &Seen) -> (Vec<Step>, Option<BroughtBack>) {
+    let known = known(database).cloned();
     let new = asked(database).filter(|asked| known.as_ref().is_none_or(|known| known.asked != *asked));
     let Some(asked) = new else { return (Vec::new(), known.map(|known| follow(known, &seen.restores))) };
     let earlier = known.as_ref().map(earlier).unwrap_or_default();
     let noted = |by: &str, says: &str, over: bool| {
         let number = seen.restores.get(by).and_then(Told::goes_on).map(|status| status.id.clone()).unwrap_or_default();
         let (asked, by, says) = (asked.to_owned(), by.to_owned(), says.to_owned());
-        Some(BroughtBack { asked, by, number, says, over, earlier: earlier.clone() })
+        Some(BroughtBack { asked, by, number, says, over, earlier: earlier.clone(), ..BroughtBack::default() })
     };
     // The restore before this wish is followed on.
     let still = |known: &BroughtBack, says: &str| {
@@ -114,7 +125,7 @@ fn earlier(known: &BroughtBack) -> Vec<String> {
 
 /// The annotation with `word` (`done`, `undo`) in a form that has not counted yet.
 pub(super) fn next(database: &Database, word: &str) -> String {
-    unused(database.status.as_ref().and_then(|status| status.restore.as_ref()), word)
+    unused(known(database), word)
 }
 
 fn unused(known: Option<&BroughtBack>, word: &str) -> String {
@@ -123,7 +134,22 @@ fn unused(known: Option<&BroughtBack>, word: &str) -> String {
     format!("{RESTORE}={}", forms.into_iter().find(|form| !said.contains(form)).unwrap_or_default())
 }
 
+/// Of the two ways the one that has changed; the field, where both have.
 fn asked(database: &Database) -> Option<&str> {
+    let is_wish = |said: &&str| known(database).is_none_or(|known| known.beside != *said);
+    new_field(database).or_else(|| annotated(database).filter(is_wish))
+}
+
+fn new_field(database: &Database) -> Option<&str> {
+    let is_new = |field: &&str| !field.is_empty() && known(database).is_none_or(|known| known.field != *field);
+    database.spec.restore_to.as_deref().filter(is_new)
+}
+
+fn known(database: &Database) -> Option<&BroughtBack> {
+    database.status.as_ref()?.restore.as_ref()
+}
+
+fn annotated(database: &Database) -> Option<&str> {
     database.metadata.annotations.as_ref()?.get(RESTORE).map(String::as_str)
 }
 
@@ -302,5 +328,28 @@ mod tests {
         let seen = healthy(&database);
         let (steps, noted) = ask(&mut database, &seen, "undo");
         assert!(steps.is_empty() && noted.says.contains("nothing is kept"), "{noted:?}");
+    }
+
+    #[test]
+    fn the_field_counts_once_for_each_value_and_wakes_no_annotation() {
+        let mut database = database(json!({ "engine": "postgres", "restoreTo": "latest" }));
+        let seen = healthy(&database);
+        let look = |database: &mut Database| {
+            let (steps, noted) = step(database, &seen);
+            let restore = noted.map(|noted| BroughtBack { over: true, ..noted });
+            database.status = Some(DatabaseStatus { restore, ..DatabaseStatus::default() });
+            steps.len()
+        };
+        let annotate = |database: &mut Database, wish: &str| {
+            database.metadata.annotations = Some([(RESTORE.to_owned(), wish.to_owned())].into());
+        };
+        annotate(&mut database, "2026-11-21T08:00:00Z");
+        assert_eq!([look(&mut database), look(&mut database)], [0, 0], "it was made with both");
+        database.spec.restore_to = Some("2026-11-21T10:00:00Z".to_owned());
+        assert_eq!([look(&mut database), look(&mut database)], [1, 0]);
+        annotate(&mut database, "2026-11-21T09:00:00Z");
+        assert_eq!([look(&mut database), look(&mut database)], [1, 0], "and the field is not asked for again");
+        database.spec.restore_to = Some("latest".to_owned());
+        assert_eq!([look(&mut database), look(&mut database)], [0, 0], "an old manifest");
     }
 }
