@@ -128,8 +128,9 @@ impl Maker {
         self.running = None;
         status.doing("");
         status.add(asked::take(&self.wanted));
+        let counts = self.pace.is_begun();
         self.pace.ended(failed.is_none(), Timestamp::now());
-        status.base_ended(begun, failed);
+        status.base_ended(begun, failed.filter(|_| counts));
     }
 
     pub(super) fn end(&mut self) {

@@ -32,6 +32,11 @@ impl Pace {
         self.is_begun = true;
     }
 
+    /// Whether the one that is being made is of the data that the cluster has.
+    pub(super) fn is_begun(&self) -> bool {
+        self.is_begun
+    }
+
     pub(super) fn ended(&mut self, well: bool, now: Timestamp) {
         if !std::mem::take(&mut self.is_begun) {
             return;

@@ -126,6 +126,8 @@ impl Status {
     pub(super) fn begins_anew(&mut self) {
         self.rests();
         (self.now.stored, self.now.stored_ms) = (None, None);
+        // Data that come back have their bases, and no later one is due that would end it.
+        self.failed = None;
     }
 
     /// What the primary's process has told.
@@ -263,5 +265,15 @@ mod tests {
             status.now.trouble.clone()
         });
         assert_eq!(told, ["no room", ""]);
+    }
+
+    #[test]
+    fn a_base_that_has_failed_is_not_told_of_other_data() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut status = status(dir.path());
+        status.base_ended(Timestamp::now(), Some("the primary is closed".to_owned()));
+        status.begins_anew();
+        status.trouble(None);
+        assert_eq!(status.now.trouble, "");
     }
 }
