@@ -31,7 +31,13 @@ pub(super) async fn judge(targets: &Targets, record: &Record, at: u64) -> Result
     let attempts: Vec<Attempt> = record.attempts()?.collect::<Result<_, _>>()?;
     let until = Instant::now() + APPLIED;
     for target in &targets.members {
-        let mut session = Session::open(targets, target.database, QUERY).await.context("connect to a member")?;
+        // A replica counts a moment before it lets readers in.
+        let mut session = loop {
+            match Session::open(targets, target.database, QUERY).await {
+                Err(_) if Instant::now() < until => sleep(Duration::from_millis(200)).await,
+                opened => break opened.context("connect to a member")?,
+            }
+        };
         let (held, verdict) = loop {
             let held: BTreeSet<u64> = session.numbers(&format!("SELECT id FROM {TABLE}"), QUERY).await?.into_iter().collect();
             let verdict = Verdict::of(&attempts, &held, at);
