@@ -76,6 +76,12 @@ pub(crate) async fn is_there(host: &dyn Host, bytes: u64) -> Result<bool, Engine
     Ok(false)
 }
 
+/// The statement that tells where the binary log of a server of `version` ends: MySQL has another name for it from 8.2 on.
+pub(crate) fn log_status(kind: EngineKind, version: &str) -> &'static str {
+    let is_renamed = kind == EngineKind::Mysql && Version::of(version).is_some_and(|version| version >= Version(8, 2, 0));
+    if is_renamed { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" }
+}
+
 /// Bytes of all tables.
 pub(crate) async fn size(session: &mut Session, call: &Call, kind: EngineKind) -> Result<u64, EngineError> {
     let tablespaces = if kind == EngineKind::Mariadb { "INNODB_SYS_TABLESPACES" } else { "INNODB_TABLESPACES" };

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use regent_core::EngineKind;
-use regent_core::versions::Version;
 
 use super::Access;
 use crate::error::{EngineError, Fault};
+use crate::my_dump::log_status;
 use crate::my_session::{Call, Row, Session, Target};
 
 /// Some of the questions look at every table.
@@ -204,7 +204,7 @@ impl Facts {
             receives,
             gtids,
             followers: asker.names(&followers).await?,
-            filters: asker.filters(is_mysql).await?,
+            filters: asker.filters(kind).await?,
             above_fences: asker.names(&above).await?,
         })
     }
@@ -250,11 +250,9 @@ impl Asker<'_> {
         Ok((hosts(rows.iter().collect()), hosts(receives)))
     }
 
-    async fn filters(&mut self, is_mysql: bool) -> Result<Vec<String>, EngineError> {
-        // MySQL has another name for it from 8.2 on.
+    async fn filters(&mut self, kind: EngineKind) -> Result<Vec<String>, EngineError> {
         let version = self.names("SELECT VERSION() AS name").await?.concat();
-        let is_renamed = is_mysql && Version::of(&version).is_some_and(|version| version >= Version(8, 2, 0));
-        let rows = self.rows(if is_renamed { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" }).await?;
+        let rows = self.rows(log_status(kind, &version)).await?;
         let given = rows.iter().flat_map(|row| ["Binlog_Do_DB", "Binlog_Ignore_DB"].map(|name| (name, row.text(name))));
         Ok(given.filter(|(_, value)| !value.is_empty()).map(|(name, value)| format!("{}={value}", name.to_lowercase())).collect())
     }

@@ -7,10 +7,11 @@
 //! A member's applier numbers what it commits 1, 2, 3 … under the same name. A transaction has more than one byte, so these are always a
 //! part of the place that it has reached, and nothing rests on members having counted alike.
 
+use regent_core::EngineKind;
 use regent_core::position::GtidSet;
-use regent_core::versions::Version;
 
 use crate::error::{EngineError, Fault};
+use crate::my_dump::log_status;
 use crate::my_session::{Call, Session, literal};
 
 /// Of the offset: 64 GiB a file.
@@ -53,8 +54,7 @@ impl LogPlace {
     /// How far the server of this session has written.
     pub(super) async fn end_of_log(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let server = session.row(call, "SELECT @@server_uuid AS uuid, @@version AS version").await?.unwrap_or_default();
-        let is_renamed = Version::of(server.text("version")).is_some_and(|version| version >= Version(8, 2, 0));
-        let log = session.row(call, if is_renamed { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" }).await?;
+        let log = session.row(call, log_status(EngineKind::Mysql, server.text("version"))).await?;
         let place = log.and_then(|log| Self::new(&counted_as(server.text("uuid")), log.text("File"), log.number("Position")?));
         place.ok_or_else(|| call.error(Fault::Refused, "it writes no binary log: add log_bin to its settings, and restart it"))
     }
