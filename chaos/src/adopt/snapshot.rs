@@ -149,8 +149,16 @@ impl Snapshot {
     pub(super) fn without_almighty(mut self) -> Self {
         let who = |row: &str| row.split(" | ").next().unwrap_or_default().to_owned();
         if let Some(rights) = self.facts.get_mut("rights") {
-            let almighty: BTreeSet<String> =
-                rights.iter().filter(|row| row.contains(" | CREATE USER | ")).map(|row| who(row)).collect();
+            let with = |right: &str| -> BTreeSet<String> {
+                rights.iter().filter(|row| row.contains(right)).map(|row| who(row)).collect()
+            };
+            let (mut almighty, make_users) = (with(" | SUPER | "), with(" | CREATE USER | "));
+            // A provider has taken SUPER from it, and left the rest.
+            almighty.insert("'root'@'localhost'".to_owned());
+            // MySQL's own upgrade gives these to whoever may make users.
+            let given = [" | CREATE ROLE | ", " | DROP ROLE | ", " | MANAGE_DATA_MASKING_POLICY | "];
+            let is_given = |row: &str| given.iter().any(|right| row.contains(right));
+            rights.retain(|row| !(is_given(row) && make_users.contains(&who(row))));
             rights.retain(|row| !almighty.contains(&who(row)) && !row.starts_with("'mysql."));
         }
         self
