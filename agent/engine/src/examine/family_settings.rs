@@ -88,7 +88,9 @@ impl Settings {
                 all.taken.insert(name, value);
             } else if given.at_run_time {
                 let lasts = facts.given.iter().any(|other| other.name == name && !other.at_run_time);
-                match touched::judge(kind, &name, &value, facts.of_sessions.contains(&name)) {
+                // Without the performance schema nobody tells which variables are a session's: any may be.
+                let of_sessions = facts.of_sessions.contains(&name) || facts.variable("performance_schema") == "OFF";
+                match touched::judge(kind, &name, &value, of_sessions) {
                     _ if lasts => {}
                     Touched::Usual => {}
                     Touched::Comes(option) => drop(all.come.insert(option, value)),
