@@ -69,7 +69,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use regent_core::{EngineKind, MemberId, Position};
-use regent_supervisor::protocol::{Job, Start, StopMode};
+use regent_supervisor::protocol::{Ask, Job, Start, StopMode};
+
+/// For a start before which the supervisor reads the newest binary log: up to a GiB, from a cold disk.
+const READ_LOG: Duration = Duration::from_secs(60);
 
 /// One database server, the local one.
 ///
@@ -94,8 +97,20 @@ pub trait Engine: Send + Sync {
         Ok(())
     }
 
+    /// Tells what replicas' acknowledgements say, for the next [`Engine::start`]: MySQL's defaults depend on it.
+    fn note_acknowledge(&self, _acknowledge: regent_core::settings::Acknowledge) {}
+
     /// How to start the server: read-only, detached, closed to clients, on the files as they are.
     fn start(&self) -> Start;
+
+    /// Starts a server by `start` while another member serves that holds `successor`. MySQL and MariaDB first give up what this server made
+    /// beyond that, where they can: nobody acknowledged it, and it would cost a copy.
+    ///
+    /// # Errors
+    /// The supervisor refused.
+    async fn start_behind(&self, host: &dyn Host, start: Start, _successor: &Position) -> Result<(), EngineError> {
+        host.ask(Ask::Start(start), READ_LOG).await.map(drop)
+    }
 
     /// How to start a server once that refuses the passwords of the configuration, so that it takes them from then on: for data that are
     /// known to be this cluster's, whose own passwords are lost. `made` is the one that was made for the cluster's application: accounts

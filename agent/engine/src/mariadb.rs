@@ -10,7 +10,7 @@
 //!   engine    the calls of the trait               role     becomes the primary, and stops being it
 //!   recover   what was received is applied first   marker   proof that a rule is in force
 //!   heard     what comes from the primary          review   what nobody but a person can decide
-//!   origins   clients' own addresses from a router
+//!   origins   clients' own addresses from a router replaced a former primary's start
 //! ```
 //!
 //! The agent speaks to `extra_port`, so that exhausted client connections never shut it out. Its sessions write no binlog;
@@ -37,6 +37,7 @@ mod people;
 mod receive;
 mod recover;
 mod relay;
+mod replaced;
 mod review;
 mod role;
 mod state;

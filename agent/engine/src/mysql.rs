@@ -42,12 +42,13 @@ mod xa;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use regent_core::settings::Acknowledge;
 use regent_core::{EngineKind, MemberId, Position, server_settings};
-use regent_supervisor::protocol::{Job, Start, StopMode};
+use regent_supervisor::protocol::{Ask, Job, Start, StopMode};
 
 use crate::config::{Config, Secret, foreign_files};
 use crate::error::EngineError;
@@ -57,7 +58,7 @@ use crate::my_session::{Call, Kept, Lease, Target};
 use crate::renewal::{self, Renewal};
 use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream};
 use crate::wire::{self, Shown, Wire};
-use crate::{Engine, my_events, my_homes, my_kept_log, my_lock, my_places, my_tls, types};
+use crate::{Engine, READ_LOG, my_events, my_homes, my_kept_log, my_lock, my_places, my_tls, types};
 
 /// For starting the applier after a restart.
 const BEGIN_TO_APPLY: Duration = Duration::from_secs(10);
@@ -81,6 +82,8 @@ pub struct Mysql {
     channel_left: AtomicBool,
     /// All members, as the last order to follow named them: their accounts must exist once we are primary.
     members: Mutex<BTreeSet<MemberId>>,
+    /// As it was told last.
+    acknowledge: Mutex<Acknowledge>,
     logs: my_kept_log::Found,
     places: my_places::Places,
 }
@@ -108,6 +111,7 @@ impl Mysql {
             logins: logins::Logins::new(&config),
             channel_left: AtomicBool::new(false),
             members: Mutex::default(),
+            acknowledge: Mutex::default(),
             logs: my_kept_log::Found::default(),
             places: my_places::Places::of(EngineKind::Mysql),
             config,
@@ -140,8 +144,12 @@ impl Engine for Mysql {
         &self.config.wire
     }
 
+    fn note_acknowledge(&self, acknowledge: Acknowledge) {
+        *self.acknowledge.lock().unwrap_or_else(PoisonError::into_inner) = acknowledge;
+    }
+
     fn start(&self) -> Start {
-        let args = settings::arguments(&self.config);
+        let args = settings::arguments(&self.config, *self.acknowledge.lock().unwrap_or_else(PoisonError::into_inner));
         let env = vec![("MALLOC_ARENA_MAX".into(), "4".into())];
         let foreign = foreign_files(EngineKind::Mysql);
         let mut remove = self.stale_files();
@@ -149,6 +157,10 @@ impl Engine for Mysql {
         let owned = server_settings::family_owned(EngineKind::Mysql);
         let files = self.config.wire.start_files(EngineKind::Mysql);
         Start { args, env, files, remove, foreign, owned, cut_relay_log: true, ..Start::default() }
+    }
+
+    async fn start_behind(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError> {
+        host.ask(Ask::Start(Start { successor: Some(successor.to_string()), ..start }), READ_LOG).await.map(drop)
     }
 
     fn renew(&self, made: &Secret) -> Renewal {

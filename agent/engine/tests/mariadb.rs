@@ -4,6 +4,8 @@
 mod encrypted;
 #[path = "mariadb/proxied.rs"]
 mod proxied;
+#[path = "mariadb/replaced.rs"]
+mod replaced;
 #[path = "mariadb/sited.rs"]
 mod sited;
 #[path = "support/machine.rs"]

@@ -21,16 +21,7 @@ pub(crate) fn prepare_start(options: &Options, account: Option<&Account>, start:
         remove(&path)?;
     }
     write_all(options, account, &start.files)?;
-    if let Some(held) = &start.successor {
-        match crate::binlog::cut(&options.data_dir, held) {
-            Ok(0) => {}
-            Ok(cut) => {
-                eprintln!("regent-supervisor: {cut} transactions that nobody acknowledged are given up: unacknowledged.binlog")
-            }
-            // It starts all the same, and is copied anew if it holds too much.
-            Err(error) => eprintln!("regent-supervisor: the end of the binlog stays: {error}"),
-        }
-    }
+    let decided = give_up_surplus(options, start);
     if start.cut_relay_log {
         let parts = usize::try_from(crate::torn_relay::cut(&options.data_dir)?).unwrap_or(usize::MAX);
         return Ok(Done::Mended { parts });
@@ -43,10 +34,36 @@ pub(crate) fn prepare_start(options: &Options, account: Option<&Account>, start:
         }
         Some(Mend::RelayLogs) => {
             crate::data_dir::empty_tmp(options, account)?;
+            if !decided {
+                return Ok(Done::Undecided);
+            }
+            if let Err(error) = crate::binlog::note_start(&options.data_dir) {
+                // A full disk must not keep the server from telling what it holds.
+                eprintln!("regent-supervisor: this start is not noted: {error}");
+            }
             crate::relay::mend(&options.data_dir).map(|parts| Done::Mended { parts })
         }
         None => Ok(Done::Ok),
     }
+}
+
+/// See [`crate::binlog`]. Returns whether the server may start.
+fn give_up_surplus(options: &Options, start: &Start) -> bool {
+    let cut = match (&start.successor, &start.replaced) {
+        (Some(held), _) => crate::binlog::cut(&options.data_dir, held).map(Some),
+        (_, Some(replaced)) => crate::binlog::cut_prepared(&options.data_dir, replaced),
+        _ => return true,
+    };
+    match cut {
+        Ok(None) => return false,
+        Ok(Some(0)) => {}
+        Ok(Some(cut)) => {
+            eprintln!("regent-supervisor: {cut} transactions that nobody acknowledged are given up: unacknowledged.binlog");
+        }
+        // It starts all the same, and is copied anew if it holds too much.
+        Err(error) => eprintln!("regent-supervisor: the end of the binlog stays: {error}"),
+    }
+    true
 }
 
 /// Small files of the data directory.

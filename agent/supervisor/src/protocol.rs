@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub use ask::{Ask, StopMode};
 pub use done::{Done, Exited, Hello, Refusal, RefusalKind};
 pub use job::{Home, Job, Tool};
-pub use start::{FileContent, Mend, Start};
+pub use start::{FileContent, Mend, Replaced, Start};
 
 /// The version that both sides must have.
 pub const PROTOCOL_VERSION: u32 = 6;

@@ -1,9 +1,11 @@
 //! Logs that hold commits: what cuts them, and what archives them.
 
 use std::fs;
+use std::path::Path;
 
 use regent_archive::passing;
 use regent_core::EngineKind;
+use regent_supervisor::protocol::Replaced;
 use regent_supervisor::{binlog, torn_relay};
 
 use super::files::folder;
@@ -14,12 +16,18 @@ const OWN_BYTES: [u8; 16] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 
 
 /// A former primary's newest binary log: only its end may go, and is kept.
 pub(crate) fn cut(bytes: &[u8]) {
+    let replaced = Replaced { server: 1, successor_holds: 7, committed: Some(("./binlog.000001".to_owned(), 4)) };
+    cut_by(bytes, |dir| binlog::cut(dir, &format!("{OWN}:1-6")).unwrap_or(0));
+    cut_by(bytes, |dir| binlog::cut_prepared(dir, &replaced).ok().flatten().unwrap_or(0));
+}
+
+fn cut_by(bytes: &[u8], cut: impl Fn(&Path) -> u64) {
     let dir = folder();
     let at = |name: &str| dir.path().join(name);
     fs::write(at("auto.cnf"), format!("[auto]\nserver-uuid={OWN}\n")).expect("write");
     fs::write(at("binlog.index"), "./binlog.000002\n").expect("write");
     fs::write(at("binlog.000002"), bytes).expect("write");
-    let gone = binlog::cut(dir.path(), &format!("{OWN}:1-6")).unwrap_or(0);
+    let gone = cut(dir.path());
     let left = fs::read(at("binlog.000002")).expect("read");
     assert!(bytes.starts_with(&left), "something was changed before the end");
     if gone == 0 {
@@ -66,15 +74,15 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         [event(33, &name), statement("BEGIN"), event(16, &[0; 8])].concat()
     };
     let mariadb = |number: u64| {
-        let name = [&number.to_le_bytes()[..], &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]].concat();
-        [event(162, &name), statement("COMMIT")].concat()
+        let name = [&number.to_le_bytes()[..], &[0, 0, 0, 0, 12, 0, 0, 0, 0, 0, 0]].concat();
+        [event(162, &name), if number == 7 { statement("COMMIT") } else { event(16, &[0; 8]) }].concat()
     };
     let list = [&1_u32.to_le_bytes()[..], &[0; 4], &[1, 0, 0, 0], &6_u64.to_le_bytes()].concat();
     let record = [&34_u32.to_le_bytes()[..], &[7; 12], &[0, 1, 0, 0, 0, 0, 0, 0], &[255, 8], &[0; 8]].concat();
     vec![
         [begins.clone(), mysql(6), mysql(7), mysql(8)].concat(),
         [begins.clone(), mysql(7), event(4, b"binlog.000003")].concat(),
-        [begins, event(163, &list), mariadb(7), mariadb(8)].concat(),
+        [begins, event(163, &list), mariadb(7), mariadb(8), mariadb(9)].concat(),
         [&[0; 40][..], &record, &[0; 6], &record].concat(),
     ]
 }

@@ -15,7 +15,7 @@ pub(super) const BACK_OFF_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct StartLimiter {
     pub(crate) failures: u32,
     pub(crate) not_before: Option<Clocks>,
-    /// A former primary waits so long for another to serve (MySQL).
+    /// A former primary waits so long for another to serve (MySQL, MariaDB).
     pub(crate) successor_by: Option<Clocks>,
 }
 

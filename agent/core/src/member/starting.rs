@@ -41,15 +41,15 @@ impl Member {
         self.record.wrote_last && (self.deserted || !self.is_replaced())
     }
 
-    /// MySQL: whether a former primary waits until its successor serves. Before its start it gives up what nobody acknowledged, if it
-    /// knows what that one holds, and need not be copied. It does not wait where it may be the one that is waited for.
+    /// MySQL, MariaDB: whether a former primary waits until its successor serves. Before its start it gives up what nobody acknowledged,
+    /// if it knows what that one holds, and need not be copied. It does not wait where it may be the one that is waited for.
     pub(super) fn expects_successor(&self, now: Clocks) -> bool {
         let soon = self.starts.successor_by.is_some_and(|at| now.raw < at.raw);
         let sync = &self.state.sync;
         let others = sync.members.iter().filter(|id| **id != self.config.id).count() as u64;
         let comes = sync.mode == SyncMode::Sync && others > u64::from(sync.required_acks);
         let needed = matches!(self.goal, Goal::Serve { .. }) || self.state.settings.failover.min_interval_ms > 0;
-        self.config.engine == EngineKind::Mysql && soon && comes && !needed && !self.is_replaced()
+        self.config.engine != EngineKind::Postgres && soon && comes && !needed && !self.is_replaced()
     }
 
     pub(super) fn is_replaced(&self) -> bool {

@@ -10,7 +10,7 @@ use regent_core::{EngineKind, MemberId, Position};
 use regent_supervisor::protocol::{Job, Start, StopMode};
 
 use super::state::Snapshot;
-use super::{Mariadb, accounts, copy, emptied, launch, outside, receive, sync, upgrade, write};
+use super::{Mariadb, accounts, copy, emptied, launch, outside, receive, replaced, sync, upgrade, write};
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
 use crate::examine::Heritage;
@@ -39,6 +39,10 @@ impl Engine for Mariadb {
         }
         self.upgraded.store(false, Ordering::Relaxed);
         launch::start(&self.config)
+    }
+
+    async fn start_behind(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError> {
+        replaced::start(host, &self.config, start, successor).await
     }
 
     fn renew(&self, made: &Secret) -> Renewal {

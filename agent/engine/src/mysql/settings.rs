@@ -8,6 +8,7 @@
 
 use regent_core::EngineKind;
 use regent_core::server_settings::{counts, plain_name};
+use regent_core::settings::Acknowledge;
 
 use crate::config::Config;
 use crate::my_homes;
@@ -16,9 +17,14 @@ use crate::my_homes;
 const NO_ZONES: &str = "--default-time-zone=SYSTEM";
 
 /// Arguments of the member's server: read-only, detached, closed to clients, waiting for nobody.
-pub(super) fn arguments(config: &Config) -> Vec<String> {
+pub(super) fn arguments(config: &Config, acknowledge: Acknowledge) -> Vec<String> {
     let mut args = base(config, &config.data_dir.to_string_lossy());
     args.extend(defaults(config));
+    if acknowledge == Acknowledge::Disk {
+        // A relay log is synced after every event then: five times for one row, thousands of times for a large change. Packed, a
+        // transaction is two events. Where nothing is synced, packing only costs: a fifth of what three servers can commit and apply.
+        args.push(option("binlog-transaction-compression", "ON"));
+    }
     args.extend(users(config).map(|(name, value)| given(name, value)));
     args.extend(owned(config));
     args
@@ -123,14 +129,13 @@ fn defaults(config: &Config) -> Vec<String> {
         "max-connect-errors=4294967295",
         // The binlog has rows, not statements. `loose`: it is deprecated.
         "loose-log-bin-trust-function-creators=ON",
+        // Whom a replica can follow is decided before a primary is appointed: one that refuses then would stand still.
+        "loose-replica-allow-higher-version-source=ON",
         "log-error-verbosity=2",
         "binlog-expire-logs-seconds=86400",
         // What a busy primary commits at once a replica applies at once, and syncs once: with four, 64 clients write twice as fast as it
         // follows, and a failover waits for the rest.
         "replica-parallel-workers=16",
-        // A relay log is synced after every event, not every transaction: five times for one row, thousands of times for a large
-        // change. Packed, a transaction is two events (a row: 5000 to 2000 syncs per 1000 commits, a quarter less time each).
-        "binlog-transaction-compression=ON",
         "performance-schema-digests-size=0",
         "performance-schema-error-size=0",
         "performance-schema-events-statements-history-size=0",
@@ -232,7 +237,7 @@ mod tests {
 
     #[test]
     fn only_what_is_refused_by_name_wins_over_the_users_settings() {
-        let args = arguments(&config(&[("sql_mode", "ANSI")]));
+        let args = arguments(&config(&[("sql_mode", "ANSI")]), Acknowledge::Disk);
         let users = args.iter().position(|arg| arg == "--sql-mode=ANSI").expect("the user's");
         for arg in &args[users + 1..] {
             let name = arg.trim_start_matches('-').split('=').next().unwrap_or_default();
@@ -242,7 +247,8 @@ mod tests {
 
     #[test]
     fn the_server_says_why_it_ends_whatever_becomes_of_its_log() {
-        let args = arguments(&config(&[("log-error", "/var/log/mysql/error.log"), ("log_error_services", "log_sink_json")]));
+        let logs = config(&[("log-error", "/var/log/mysql/error.log"), ("log_error_services", "log_sink_json")]);
+        let args = arguments(&logs, Acknowledge::Disk);
         assert!(!args.iter().any(|arg| arg.contains("/var/log")), "{args:?}");
         assert!(args.contains(&"--log-error-services=log_sink_json;log_sink_internal".to_owned()), "{args:?}");
         assert_eq!(given("log_error_services", ""), "--log-error-services=log_sink_internal");
@@ -252,7 +258,17 @@ mod tests {
     fn sql_that_would_shut_replicas_out_stops_no_agent_and_is_left_out() {
         let audited = Config { admin_port: 1, ..config(&[("init_connect", "INSERT INTO log.logins VALUES (USER())")]) };
         assert_eq!(audited.check(EngineKind::Mysql), Ok(()));
-        assert!(!arguments(&audited).iter().any(|arg| arg.contains("INSERT")));
+        assert!(!arguments(&audited, Acknowledge::Disk).iter().any(|arg| arg.contains("INSERT")));
+    }
+
+    #[test]
+    fn transactions_are_packed_where_replicas_sync_each_event_unless_the_user_says_otherwise() {
+        let last = |settings: &[(&str, &str)], acknowledge| {
+            let args = arguments(&config(settings), acknowledge);
+            args.iter().rev().find_map(|arg| arg.strip_prefix("--binlog-transaction-compression=").map(str::to_owned))
+        };
+        assert_eq!((last(&[], Acknowledge::Disk).as_deref(), last(&[], Acknowledge::Memory)), (Some("ON"), None));
+        assert_eq!(last(&[("binlog_transaction_compression", "OFF")], Acknowledge::Disk).as_deref(), Some("OFF"));
     }
 
     #[test]

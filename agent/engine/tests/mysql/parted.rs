@@ -1,8 +1,7 @@
 //! Histories that have parted: what can be given up, and what needs a copy.
 
 use regent_core::{EngineKind, Position};
-use regent_engine::{Fault, Host as _, SyncRule, Upstream};
-use regent_supervisor::protocol::{Ask, Start};
+use regent_engine::{Fault, SyncRule, Upstream};
 
 use super::MYSQL;
 use super::support::cluster::Cluster;
@@ -25,8 +24,7 @@ async fn a_former_primary_gives_up_what_nobody_acknowledged_and_follows_without_
     cluster.engine(1).promote(&SyncRule::none(), LONG).await.expect("promote");
 
     let former = &cluster.members[0];
-    let successor = Some(cluster.position(1).await.to_string());
-    former.host.ask(Ask::Start(Start { successor, ..former.engine.start() }), LONG).await.expect("start the server");
+    former.engine.start_behind(&former.host, former.engine.start(), &cluster.position(1).await).await.expect("start the server");
     former.host.ready(&*former.engine).await;
     former.engine.recover(&former.host, LONG).await.expect("recover");
     cluster.follow(0, 1, true).await.expect("it holds no more than its successor");

@@ -114,6 +114,12 @@ impl TestHost {
             }
             Some(Mend::RelayLogs) => {
                 make_dir(&with_suffix(&data, ".tmp"));
+                if let Some(replaced) = &start.replaced
+                    && binlog::cut_prepared(&data, replaced).map_err(|error| error.to_string())?.is_none()
+                {
+                    return Ok(Done::Undecided);
+                }
+                binlog::note_start(&data).map_err(|error| error.to_string())?;
                 relay::mend(&data).map_err(|error| error.to_string())?;
             }
             None => {}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use regent_core::member::{Aid, Input, OpOutcome};
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::state::{Phase, Primary, SyncMode};
-use regent_core::{EngineKind, MemberId, versions};
+use regent_core::{EngineKind, MemberId, Position, versions};
 use regent_engine::{EngineError, Fault};
 use regent_supervisor::protocol::{Ask, Start};
 use tokio::time::{Instant, sleep};
@@ -42,9 +42,14 @@ impl Operator {
         let host = self.shared.host();
         let cluster = self.proven_cluster();
         self.engine.prepare_start(host).await?;
+        self.engine.note_acknowledge(self.state.borrow().settings.acknowledge);
         let renewal = self.shared.passwords.take(&*self.engine);
         let start = renewal.as_ref().map_or_else(|| self.engine.start(), |renewal| renewal.start.clone());
-        host.ask(Ask::Start(Start { cluster: cluster.clone(), successor: self.successor().await, ..start }), SHORT * 2).await?;
+        let start = Start { cluster: cluster.clone(), ..start };
+        match self.successor().await {
+            Some(held) => self.engine.start_behind(host, start, &held).await?,
+            None => drop(host.ask(Ask::Start(start), SHORT * 2).await?),
+        }
         let begun = Instant::now();
         let until = begun + START;
         let (mut said, mut assisted) = (begun, begun);
@@ -103,22 +108,22 @@ impl Operator {
         Ok(OpOutcome::Held { position: status.position, origin: status.origin, system_id: status.system_id, unfit: None })
     }
 
-    /// What the primary holds that has taken over (MySQL): whatever this server made beyond that, nobody acknowledged, and it need not be
-    /// copied for it.
-    async fn successor(&self) -> Option<String> {
+    /// What the primary holds that has taken over (MySQL, MariaDB): whatever this server made beyond that, nobody acknowledged, and it need
+    /// not be copied for it.
+    async fn successor(&self) -> Option<Position> {
         let state = self.state.borrow().clone();
         let serving = |primary: &&Primary| primary.member != self.shared.me && primary.phase == Phase::Serving;
         let primary = state.primary.as_ref().filter(serving)?.member;
-        if self.engine.kind() != EngineKind::Mysql || state.sync.mode == SyncMode::Async {
+        if self.engine.kind() == EngineKind::Postgres || state.sync.mode == SyncMode::Async {
             return None;
         }
         let until = Instant::now() + SUCCESSOR_TELLS;
         loop {
             if let Ok(PeerReply::Member(view)) =
                 self.shared.consensus().call(primary, PeerRequest::MemberStatus, ASK_PRIMARY).await
-                && let Some(held) = view.held.filter(|_| view.writable)
+                && let Some(held) = view.held.filter(|_| view.writable && view.says_writable)
             {
-                return Some(held.to_string());
+                return Some(held);
             }
             if Instant::now() > until {
                 return None;

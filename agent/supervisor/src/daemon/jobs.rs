@@ -170,6 +170,7 @@ impl Daemon {
         let cancelled = || Err(Error::Refused("cancelled before it began".to_owned()));
         match self.job.take() {
             Some(Job::Starting { ticket, is_cancelled: true, .. }) => self.reply(ticket, cancelled()),
+            Some(Job::Starting { ticket, .. }) if matches!(result, Ok(Done::Undecided)) => self.reply(ticket, result),
             Some(Job::Starting { ticket, start, .. }) => {
                 if let Ok(Done::Mended { parts: parts @ 1.. }) = result {
                     self.log.say(&match start.mend {

@@ -42,6 +42,8 @@ pub enum Done {
         /// Its process id.
         pid: u32,
     },
+    /// To `Start`: the server was not started, for want of [`super::Replaced::committed`].
+    Undecided,
     /// To `Stop` and `Kill`: how the server ended; `None` when none ran.
     Stopped(Option<Exited>),
     /// To `ProbeDisk`.

@@ -34,6 +34,20 @@ pub struct Start {
     /// MySQL: what the member holds that has taken over from this one: see [`crate::binlog`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<String>,
+    /// MariaDB: the same. The reply may be [`super::Done::Undecided`]; an older supervisor starts the server as it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<Replaced>,
+}
+
+/// What decides whether a former primary of MariaDB gives up the end of its log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replaced {
+    /// Its `server_id`.
+    pub server: u32,
+    /// The newest number of that server's that the successor holds, in domain 0.
+    pub successor_holds: u64,
+    /// File and offset of the log at which the engine's last commit ends, as the engine says itself.
+    pub committed: Option<(String, u64)>,
 }
 
 /// Files that are put in order before a server starts.
