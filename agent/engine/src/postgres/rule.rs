@@ -271,7 +271,7 @@ impl Postgres {
              FROM (VALUES (1)) AS one LEFT JOIN (SELECT application_name, bool_or(state = 'streaming')::text AS streaming, \
              max(flush_lsn) FILTER (WHERE state = 'streaming')::text AS flushed FROM pg_stat_replication GROUP BY application_name) r ON true"
         );
-        let rows = session.rows(&sql).await?;
+        let rows = session.often(&sql).await?;
         self.note_major(&mut session);
         if rows.iter().any(|row| row.flag("copied")) {
             self.forget_copies(&mut session).await;

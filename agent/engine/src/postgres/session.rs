@@ -6,7 +6,7 @@
 //!                                   broke or was dropped never comes back
 //! ```
 //!
-//! No pool and no prepared statements. A statement that missed its deadline leaves the wire in the middle of a message, so
+//! No pool, and nothing prepared but what probes ask. A statement that missed its deadline leaves the wire in the middle of a message, so
 //! its connection is never used again; the *server* goes on executing it until its own `statement_timeout`.
 
 mod fault;

@@ -30,7 +30,8 @@ const PAUSED: &str = "the replay is paused, by hand or because max_connections o
 impl Postgres {
     pub(super) async fn status_now(&self, call: Call) -> Result<Status, EngineError> {
         let mut session = self.status.lock(call).await?;
-        let row = session.row(&status_sql()).await?;
+        let rows = session.often(&status_sql()).await?;
+        let row = session.first(rows)?;
         let progress = Progress::read(&row);
         let position = wal::reported(&mut session, &progress).await?;
         drop(session);

@@ -1,7 +1,7 @@
 //! The right to use a connection: a kept one, or one of its own.
 
-use sqlx::AssertSqlSafe;
 use sqlx::postgres::PgConnection;
+use sqlx::{AssertSqlSafe, Executor as _};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::timeout_at;
 
@@ -22,6 +22,13 @@ pub(in crate::postgres) struct Lease<'a> {
     slot: Slot<'a>,
     /// Nothing was asked on this connection in this call: if it turns out to be dead, another is opened.
     stale: bool,
+}
+
+/// How a statement reaches the server.
+#[derive(Clone, Copy)]
+enum Way {
+    Simple,
+    Prepared,
 }
 
 enum Slot<'a> {
@@ -71,22 +78,36 @@ impl Lease<'_> {
     /// Runs a statement or a batch and returns all rows of all results, in order. Every statement of ours is safe to repeat:
     /// a kept connection that turns out to be dead is replaced once.
     pub(in crate::postgres) async fn rows(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
+        self.ask(sql, Way::Simple).await
+    }
+
+    /// The same for one statement that a kept connection asks several times a second: the server keeps its plan, which costs many times what
+    /// the answer does. Its text never changes, and all its columns are of the type `text`.
+    pub(in crate::postgres) async fn often(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
+        self.ask(sql, Way::Prepared).await
+    }
+
+    async fn ask(&mut self, sql: &str, way: Way) -> Result<Vec<Row>, EngineError> {
         let stale = std::mem::take(&mut self.stale);
-        match self.attempt(sql).await {
+        match self.attempt(sql, way).await {
             Err(error) if stale && error.fault == Fault::Unreachable => {
                 let fresh = self.target.open(&self.call).await?;
                 *self.slot.get() = Some(fresh);
-                self.attempt(sql).await
+                self.attempt(sql, way).await
             }
             result => result,
         }
     }
 
-    async fn attempt(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
+    async fn attempt(&mut self, sql: &str, way: Way) -> Result<Vec<Row>, EngineError> {
         let Some(mut connection) = self.slot.get().take() else {
             return Err(self.call.error(Fault::Unreachable, "the connection was given up"));
         };
-        match timeout_at(self.call.until, sqlx::raw_sql(AssertSqlSafe(sql)).fetch_all(&mut connection)).await {
+        let answer = match way {
+            Way::Simple => connection.fetch_all(sqlx::raw_sql(AssertSqlSafe(sql))),
+            Way::Prepared => connection.fetch_all(sqlx::query(AssertSqlSafe(sql))),
+        };
+        match timeout_at(self.call.until, answer).await {
             Err(_) => Err(self.call.error(Fault::Timeout, "no answer in time")),
             Ok(Ok(rows)) => {
                 *self.slot.get() = Some(connection);
@@ -111,6 +132,11 @@ impl Lease<'_> {
     /// Exactly one row.
     pub(in crate::postgres) async fn row(&mut self, sql: &str) -> Result<Row, EngineError> {
         let rows = self.rows(sql).await?;
+        self.first(rows)
+    }
+
+    /// Of an answer that must have a row.
+    pub(in crate::postgres) fn first(&self, rows: Vec<Row>) -> Result<Row, EngineError> {
         rows.into_iter().next().ok_or_else(|| self.call.error(Fault::Server, "the server returned no row"))
     }
 
