@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use regent_core::backup::BackupStatus;
 use regent_engine::Stored;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
+use super::beat;
 use super::probes::Prober;
 use crate::{archive, clock};
 
@@ -26,7 +27,7 @@ impl Prober {
     pub(super) async fn archive(self) {
         let (mut kept, mut keeps): (Option<Instant>, _) = (None, true);
         loop {
-            sleep(PERIOD).await;
+            beat::rest(PERIOD).await;
             if !self.shared.server_up.load(Ordering::Relaxed) {
                 self.shared.conditions.archive(0, None);
                 continue;

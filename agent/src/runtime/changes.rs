@@ -19,9 +19,9 @@ use regent_engine::Engine;
 use regent_engine::postgres::Changes;
 use regent_supervisor::protocol::Ask;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::Shared;
+use super::{Shared, beat};
 use crate::conditions::Source;
 
 /// Between two looks.
@@ -59,7 +59,7 @@ pub(super) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn Engine>, state: watch:
     let mut keeper = Keeper { shared, engine, state, next: Step::Done, taken: None };
     tokio::spawn(async move {
         loop {
-            sleep(LOOK).await;
+            beat::rest(LOOK).await;
             keeper.turn().await;
         }
     });

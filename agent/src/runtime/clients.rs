@@ -6,8 +6,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use regent_core::{ClusterState, MemberId};
-use tokio::time::sleep;
 
+use super::beat;
 use super::probes::Prober;
 use crate::conditions::Source;
 
@@ -61,7 +61,7 @@ impl Prober {
     /// Ends with the runtime.
     pub(super) async fn clients(self) {
         loop {
-            sleep(PERIOD).await;
+            beat::rest(PERIOD).await;
             if !self.shared.server_up.load(Ordering::Relaxed) {
                 continue;
             }

@@ -76,7 +76,7 @@ impl Driver {
                 self.pass().await;
             } else {
                 self.show(None, "is no replica that follows a serving primary");
-                sleep(IDLE).await;
+                crate::runtime::beat::rest(IDLE).await;
             }
         }
     }
