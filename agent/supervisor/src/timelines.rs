@@ -89,6 +89,7 @@ pub fn withdraw(folder: &Path, names: &[String]) -> Result<(), Error> {
 }
 
 /// Files of one text in one folder, durably. One is written, the others are links to it: a promotion waits, and disks may be slow.
+/// Nobody may write into one of them: see [`unlink_placeholders`].
 fn write_alike(paths: &[PathBuf], text: &str, owner: &Account) -> Result<(), Error> {
     let Some((mut written, others)) = paths.split_first() else { return Ok(()) };
     write_durably(written, text, Some(owner))?;
@@ -122,6 +123,19 @@ pub fn forget_unused(folder: &Path) -> Result<usize, Error> {
         sync_dir(folder)?;
     }
     Ok(forgotten)
+}
+
+/// Makes each place-holder a file of its own, before a rewind. `pg_rewind` writes its source's files into those that are there: the
+/// source may have a real history under one of these numbers, and what is linked would be mixed.
+pub(crate) fn unlink_placeholders(folder: &Path) -> Result<(), Error> {
+    for timeline in wal::histories(folder)? {
+        let path = path_of(folder, timeline);
+        let file = fs::symlink_metadata(&path).map_err(Error::path("look at", &path))?;
+        if file.nlink() > 1 && is_placeholder(&path)? {
+            write_durably(&path, &placeholder(), Some(&Account { uid: file.uid(), gid: file.gid(), groups: Vec::new() }))?;
+        }
+    }
+    Ok(())
 }
 
 fn path_of(folder: &Path, timeline: u32) -> PathBuf {

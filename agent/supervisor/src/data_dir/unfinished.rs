@@ -10,6 +10,7 @@ use crate::error::Error;
 use crate::files::{remove, sync_dir, sync_volume, write_durably};
 use crate::options::Options;
 use crate::protocol::Done;
+use crate::timelines;
 
 /// An empty data directory, for the server's user, that counts as empty until [`end_data`].
 pub(crate) fn begin_data(options: &Options, account: Option<&Account>) -> Result<Done, Error> {
@@ -39,6 +40,7 @@ pub(crate) fn begin_data(options: &Options, account: Option<&Account>) -> Result
 pub(crate) fn doubt_data(options: &Options) -> Result<Done, Error> {
     write_durably(&options.beside(UNFINISHED), "the data are being rewound\n", None)?;
     sync_dir(options.parent())?;
+    timelines::unlink_placeholders(&options.data_dir.join("pg_wal"))?;
     Ok(Done::Ok)
 }
 
@@ -87,5 +89,21 @@ mod tests {
             assert!(matches!(inspect(&options).unwrap(), Done::Inspected { empty: false, .. }));
             assert_eq!(holds(&options.data_dir), if copied { "copy" } else { "half" });
         }
+    }
+
+    #[test]
+    fn a_history_that_a_rewind_brings_is_not_mixed_with_the_place_holder_beside_it() {
+        let (_dir, options) = world(&[("", "")], false);
+        let folder = options.data_dir.join("pg_wal");
+        let path = |timeline: u32| folder.join(format!("{timeline:08X}.history"));
+        let (ours, theirs) = ("1\t0/3000060\tours\n", "1\t0/3000000\ttheirs\n");
+        fs::create_dir(&folder).unwrap();
+        timelines::pass(&folder, 4, false).unwrap();
+        fs::write(path(4), ours).unwrap();
+        doubt_data(&options).unwrap();
+        // In place, as pg_rewind writes.
+        fs::write(path(2), theirs).unwrap();
+        assert_eq!(fs::read_to_string(path(3)).unwrap(), timelines::placeholder());
+        assert_eq!(fs::read_to_string(path(4)).unwrap(), ours, "pg_rewind finds the fork by it");
     }
 }
