@@ -20,6 +20,7 @@ mod memory;
 mod metrics;
 mod names;
 mod origins;
+pub mod passing;
 mod relay;
 mod route;
 mod router;

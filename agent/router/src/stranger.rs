@@ -150,7 +150,7 @@ fn whole(client: &TcpStream) -> io::Result<First> {
 }
 
 /// What a first message that begins so takes, bytes. The server says what is wrong with one that is none.
-fn length(head: [u8; 8]) -> usize {
+pub(crate) fn length(head: [u8; 8]) -> usize {
     let length = match head {
         // TLS without a question before it.
         [0x16, _, _, high, low, ..] => 5 + usize::from(u16::from_be_bytes([high, low])),

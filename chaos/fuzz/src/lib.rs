@@ -6,12 +6,14 @@
 //!
 //! What was found is a test with a name of its own, beside the code that was mended.
 
+mod clients;
 mod files;
 mod logs;
 #[path = "../../../agent/src/malformed.rs"]
 mod malformed;
 mod messages;
 mod positions;
+mod raft;
 mod requests;
 mod rules;
 mod settings;
@@ -30,7 +32,7 @@ pub struct Target {
 }
 
 /// All readers.
-pub const TARGETS: [Target; 14] = [
+pub const TARGETS: [Target; 18] = [
     Target { name: "positions", run: positions::run, seeds: positions::seeds },
     Target { name: "wal", run: files::wal, seeds: files::wal_seeds },
     Target { name: "relay", run: files::relay, seeds: files::relay_seeds },
@@ -39,11 +41,15 @@ pub const TARGETS: [Target; 14] = [
     Target { name: "archived", run: logs::archived, seeds: logs::seeds },
     Target { name: "supervisor", run: messages::supervisor, seeds: messages::supervisor_seeds },
     Target { name: "peers", run: messages::peers, seeds: messages::peers_seeds },
+    Target { name: "raft", run: raft::messages, seeds: raft::messages_seeds },
+    Target { name: "raft_log", run: raft::log, seeds: raft::log_seeds },
     Target { name: "state", run: state::run, seeds: state::seeds },
     Target { name: "settings", run: settings::run, seeds: settings::seeds },
     Target { name: "persisted", run: settings::persisted, seeds: settings::persisted_seeds },
     Target { name: "rules", run: rules::run, seeds: rules::seeds },
     Target { name: "requests", run: requests::run, seeds: requests::seeds },
+    Target { name: "origin", run: clients::origin, seeds: clients::seeds },
+    Target { name: "first", run: clients::first, seeds: clients::seeds },
     Target { name: "words", run: words::run, seeds: words::seeds },
 ];
 

@@ -28,3 +28,14 @@ fn more_transactions_than_can_be_counted() {
     run("positions", &format!("{uuid}:1-18446744073709551615\n"));
     run("positions", "0-1-18446744073709551615,1-1-18446744073709551615\n");
 }
+
+#[test]
+fn a_raft_log_at_the_end_of_all_numbers() {
+    let last = "18446744073709551615";
+    let id = format!(r#"{{"leader_id": 3, "index": {last}}}"#);
+    let purged = format!(r#"purged {{"v": 1, "data": {id}}}"#);
+    let entry = format!(r#"{last} {{"v": 1, "data": {{"log_id": {id}, "payload": "Blank"}}}}"#);
+    run("raft_log", &purged);
+    run("raft_log", &entry);
+    run("raft_log", &format!("{purged}\n{entry}"));
+}

@@ -1,5 +1,5 @@
-//! Seeds, changed here and there: a second for each target, and ten for the one whose turn it is by `SEED`; or `REGENT_FUZZ_SECONDS` for
-//! each.
+//! Seeds, changed here and there: a second for each target, and sixty for the one whose turn it is by `SEED`; or `REGENT_FUZZ_SECONDS`
+//! for each.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
 use std::sync::{Mutex, PoisonError};

@@ -170,14 +170,14 @@ impl RaftLogStorage<Types> for LogStore {
 impl Mirror {
     /// Entries must be consecutive, and begin where the purged ones end.
     fn check(&self) -> io::Result<()> {
-        let mut expected = self.purged.map(|purged| purged.index + 1);
+        let mut before = self.purged.map(|purged| purged.index);
         for (index, entry) in &self.log {
-            if entry.log_id().index != *index || expected.is_some_and(|expected| expected != *index) {
+            if entry.log_id().index != *index || before.is_some_and(|before| before.checked_add(1) != Some(*index)) {
                 let why =
                     format!("the Raft log has a hole before entry {index}: this directory is damaged; join as a new member");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
-            expected = Some(index + 1);
+            before = Some(*index);
         }
         Ok(())
     }

@@ -1,0 +1,138 @@
+//! Raft: what agents send each other, and what their disks give back.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use regent_consensus::passing::{MESSAGES, open};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::{Value, json};
+
+/// The records that the log reads, beside its entries.
+const RECORDS: [&str; 4] = ["vote", "committed", "purged", "snapshot"];
+
+/// One table of the file.
+type Rows<K> = BTreeMap<K, Vec<u8>>;
+
+/// The format on disk, as far as it is judged here.
+#[derive(Deserialize)]
+struct Stored<T> {
+    v: u32,
+    data: T,
+}
+
+#[derive(Deserialize)]
+struct Entry {
+    log_id: Id,
+}
+
+#[derive(Deserialize)]
+struct Id {
+    index: u64,
+}
+
+/// What was understood stays the same when it is handed on: a follower may lead next.
+pub(crate) fn messages(bytes: &[u8]) {
+    for read in MESSAGES {
+        let Ok(sent) = read(bytes) else { continue };
+        let again = read(&sent).expect("what was written can be read");
+        assert_eq!(String::from_utf8_lossy(&again), String::from_utf8_lossy(&sent), "changed on its way");
+    }
+}
+
+pub(crate) fn messages_seeds() -> Vec<Vec<u8>> {
+    let messages = [
+        json!({ "vote": vote(), "prev_log_id": id(7), "entries": entries(8), "leader_commit": id(7) }),
+        json!({ "vote": vote(), "prev_log_id": null, "entries": [], "leader_commit": null }),
+        json!({ "PartialSuccess": id(9) }),
+        json!({ "HigherVote": vote() }),
+        json!({ "vote": vote(), "last_log_id": id(9), "leadership_transfer": true }),
+        json!({ "vote": vote(), "vote_granted": true, "last_log_id": id(9) }),
+        json!({ "from_leader": vote(), "to_node_id": 1, "last_log_id": id(9) }),
+        json!({ "Err": { "LogNotFlushed": { "expected": id(9), "actual": null } } }),
+        json!({ "vote": vote(), "meta": snapshot_meta(), "data": "{}" }),
+    ];
+    let seeds = messages.map(|message| message.to_string().into_bytes());
+    assert!(seeds.iter().all(|seed| MESSAGES.iter().any(|read| read(seed).is_ok())), "a seed that is no message");
+    assert!(MESSAGES.iter().all(|read| seeds.iter().any(|seed| read(seed).is_ok())), "a message without a seed");
+    seeds.into()
+}
+
+/// An entry or a record in each line, after its index or its name. What opens is in this agent's format, and has no hole; all else is
+/// said to be damaged.
+pub(crate) fn log(bytes: &[u8]) {
+    let (entries, records) = rows(bytes);
+    if let Err(error) = open(entries.clone(), records.clone()) {
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
+        return;
+    }
+    for record in RECORDS.into_iter().filter_map(|name| records.get(name)) {
+        stored::<IgnoredAny>(record);
+    }
+    let mut before = records.get("purged").map(|record| stored::<Id>(record).index);
+    for (index, entry) in entries {
+        assert_eq!(stored::<Entry>(&entry).log_id.index, index, "an entry in another one's place");
+        assert!(before.is_none_or(|before| before.checked_add(1) == Some(index)), "{index} follows {before:?}");
+        before = Some(index);
+    }
+}
+
+/// A young log, and one whose beginning a snapshot stands for.
+pub(crate) fn log_seeds() -> Vec<Vec<u8>> {
+    let line = |key: &str, data: Value| format!("{key} {}\n", json!({ "v": 1, "data": data }));
+    let from =
+        |first: u64| -> String { (first..).zip(entries(first)).map(|(index, entry)| line(&index.to_string(), entry)).collect() };
+    let snapshot = json!({ "meta": snapshot_meta(), "data": "{}" });
+    let seeds = [
+        [line("vote", vote()), from(0)].concat().into_bytes(),
+        [line("vote", vote()), line("committed", id(9)), line("purged", id(7)), line("snapshot", snapshot), from(8)]
+            .concat()
+            .into_bytes(),
+    ];
+    for seed in &seeds {
+        let (entries, records) = rows(seed);
+        open(entries, records).expect("a log that is whole opens");
+    }
+    seeds.into()
+}
+
+fn rows(bytes: &[u8]) -> (Rows<u64>, Rows<String>) {
+    let (mut entries, mut records) = (BTreeMap::new(), BTreeMap::new());
+    for line in bytes.split(|byte| *byte == b'\n') {
+        let Some(blank) = line.iter().position(|byte| *byte == b' ') else { continue };
+        let (key, value) = (String::from_utf8_lossy(&line[..blank]).into_owned(), line[blank + 1..].to_vec());
+        match key.parse::<u64>() {
+            Ok(index) => entries.insert(index, value),
+            Err(_) => records.insert(key, value),
+        };
+    }
+    (entries, records)
+}
+
+fn stored<T: DeserializeOwned>(bytes: &[u8]) -> T {
+    let stored: Stored<T> = serde_json::from_slice(bytes).expect("what has opened can be read");
+    assert_eq!(stored.v, 1, "another format was taken for this one");
+    stored.data
+}
+
+fn vote() -> Value {
+    json!({ "leader_id": { "term": 3, "voted_for": 2 }, "committed": true })
+}
+
+fn id(index: u64) -> Value {
+    json!({ "leader_id": 3, "index": index })
+}
+
+fn membership() -> Value {
+    json!({ "configs": [[1, 2], [1, 2, 3]], "nodes": { "1": { "addr": "a:1" }, "2": { "addr": "b:1" }, "3": { "addr": "c:1" } } })
+}
+
+fn snapshot_meta() -> Value {
+    json!({ "last_log_id": id(7), "last_membership": { "log_id": id(4), "membership": membership() }, "snapshot_id": "" })
+}
+
+/// One of each kind. Commands have a target of their own.
+fn entries(first: u64) -> Vec<Value> {
+    let payloads = [json!("Blank"), json!({ "Normal": { "pause": { "paused": true } } }), json!({ "Membership": membership() })];
+    (first..).zip(payloads).map(|(index, payload)| json!({ "log_id": id(index), "payload": payload })).collect()
+}
