@@ -138,7 +138,7 @@ pub(super) async fn follow(engine: EngineKind, session: &mut Session, port: u16,
                 "SET GLOBAL read_only=ON".to_owned(),
                 format!(
                     "CHANGE MASTER TO MASTER_HOST='127.0.0.1', MASTER_PORT={port}, MASTER_USER='floor', \
-                     MASTER_PASSWORD='floor', MASTER_SSL=0, MASTER_CONNECT_RETRY=1, {position}"
+                     MASTER_PASSWORD='floor', MASTER_CONNECT_RETRY=1, {position}"
                 ),
                 "START SLAVE".to_owned(),
             ]
