@@ -10,7 +10,7 @@ use super::kind::{Database, Recovery};
 use super::plan::{Finding, Step, copies_of, server};
 use super::state::Seen;
 use super::template::{MAKER, owner};
-use crate::cluster::members::View;
+use crate::cluster::members::{Member, View};
 use crate::cluster::objects::{Kind, Object};
 use crate::names;
 
@@ -99,11 +99,14 @@ fn wanted(
     }
 }
 
-/// The pod whose member makes backups and restores: a healthy replica, always the same one; the primary where there is none. Rows that are
-/// known to be wrong speak against a member, too.
+/// Replicas that stream, and against which nothing speaks: rows that are known to be wrong do, too.
+pub(super) fn healthy_replicas(view: &View) -> impl Iterator<Item = &Member> {
+    view.members.iter().filter(|member| member.state == "streaming" && member.why_not.is_empty())
+}
+
+/// The pod whose member makes backups and restores: a healthy replica, always the same one; the primary where there is none.
 pub(super) fn maker(view: &View) -> Option<&str> {
-    let healthy = view.members.iter().filter(|member| member.state == "streaming" && member.why_not.is_empty());
-    healthy.map(|member| member.name.as_str()).max().or_else(|| server(view)).or_else(|| copies_of(view).max())
+    healthy_replicas(view).map(|member| member.name.as_str()).max().or_else(|| server(view)).or_else(|| copies_of(view).max())
 }
 
 /// Writes the state down where it is another than before.

@@ -19,7 +19,7 @@ use super::backup::{Backup, BackupState};
 use super::kind::Database;
 use super::origin::series;
 use super::plan::{SOON, Step};
-use super::recovery::{maker, note};
+use super::recovery::{healthy_replicas, maker, note};
 use super::state::Seen;
 use super::template::MAKER;
 use crate::cluster::members::{Member, View};
@@ -143,9 +143,8 @@ pub(super) fn pause(seen: &Seen) -> Duration {
 
 /// Whose volume is taken: it must hold what was acknowledged before the wish, so the replica that lags least, by whole seconds.
 fn freshest(view: &View) -> Option<&str> {
-    let healthy = view.members.iter().filter(|member| member.state == "streaming" && member.why_not.is_empty());
     let seconds = |member: &Member| member.lag_ms.unwrap_or(0) / 1000;
-    let best = healthy.max_by_key(|member| (Reverse(seconds(member)), &member.name));
+    let best = healthy_replicas(view).max_by_key(|member| (Reverse(seconds(member)), &member.name));
     best.map(|member| member.name.as_str()).or_else(|| maker(view))
 }
 
