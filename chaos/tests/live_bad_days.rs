@@ -437,9 +437,9 @@ async fn bad_days(engine: EngineKind, kept: &Path, before: Option<(EngineKind, P
             if has_turn(0) {
                 day.full_pools().await.context("clients take every connection")?;
             }
-            if has_turn(1) {
-                day.wrong_rows().await.context("somebody writes on a replica")?;
-            }
+        }
+        if has_turn(1) {
+            day.wrong_rows().await.context("wrong rows on a replica")?;
         }
         day.full_disk_on_a_replica().await.context("full disk on a replica")?;
         day.full_disk_on_the_primary().await.context("full disk on the primary")

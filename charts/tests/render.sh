@@ -52,6 +52,20 @@ snapshot database-everything regent-database --set engine=mysql --set replicas=5
   --set 'from.url=s3://old/shop?at=2026-11-21T10:00:00Z' --set from.secret=old-keys \
   --set topologySpread.whenUnsatisfiable=DoNotSchedule --set networkPolicy.clients[0].podSelector.matchLabels.app=web
 
+# ids SENTENCE IDS ARGUMENTS…: all users and groups that regent-database names with an entrypoint, in one line.
+ids() {
+  local text found
+  if ! text=$(render shop regent-database shop --set 'entrypoint={/usr/sbin/mysqld}' --set engine=mysql "${@:3}" 2>&1); then
+    miss "$1" "$text"
+    return
+  fi
+  found=$(awk '$1 ~ /^(runAsUser|runAsGroup|fsGroup):$/ { printf "%s%s", blank, $2; blank = " " }' <<<"$text")
+  if [ "$found" = "$2" ]; then pass "$1"; else miss "$1" "its ids are '$found', not '$2'"; fi
+}
+ids "a database with an entrypoint runs as the official images' user" '999 999 999'
+ids "on OpenShift it leaves its user to the namespace" '' --api-versions security.openshift.io/v1
+ids "on OpenShift it keeps a user that was named" '1001 1001 1001' --api-versions security.openshift.io/v1 --set user=1001
+
 # says VERSION PATTERN: the notes of an installation on that Kubernetes. Helm shows them only where it installs: here they are a template.
 cp -r "$charts/regent" "$workspace/noted"
 mv "$workspace/noted/templates/NOTES.txt" "$workspace/noted/notes.txt"

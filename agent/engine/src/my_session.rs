@@ -28,7 +28,7 @@ pub(crate) use fault::SqlError;
 pub(crate) use kept::{Kept, Lease};
 pub(crate) use row::Row;
 pub(crate) use target::Target;
-pub(crate) use text::{identifier, literal};
+pub(crate) use text::{identifier, literal, seconds};
 
 /// Longest handshake with the local server, and longest wait for a kept connection that is asked whether it still lives: a call of
 /// minutes must not spend them on one connection that hangs.

@@ -17,4 +17,4 @@ pub(crate) const SESSION: &str = "SET SESSION autocommit = 1, completion_type = 
     SET NAMES utf8mb4 COLLATE utf8mb4_general_ci";
 
 /// For sessions whose writes are no history: accounts, probes.
-pub(crate) const SILENT: &str = "; SET SESSION sql_log_bin = 0";
+pub(crate) const SILENT: &str = "SET SESSION sql_log_bin = 0";

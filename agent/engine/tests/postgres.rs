@@ -205,7 +205,10 @@ async fn the_sync_set_is_degraded_restored_and_narrowed() {
     }
     // One is excluded: it cannot come back by itself.
     primary.engine.set_rule(&primary.rule(1, 3), LONG).await.expect("set the rule");
+    let mut rewind = wired::plain(primary.port).await.expect("a session as pg_rewind has one");
     primary.engine.exclude(MemberId(2), LONG).await.expect("exclude");
+    sqlx::raw_sql("SELECT 1").execute(&mut rewind).await.expect("what cannot acknowledge goes on");
+    drop(rewind);
     tokio::time::sleep(Duration::from_millis(500)).await;
     let attached = primary.engine.attached(LONG).await.expect("attached");
     assert!(attached.iter().all(|replica| replica.member != MemberId(2)), "{attached:?}");

@@ -400,3 +400,45 @@ fn watch_signals(shared: &Arc<Shared>, departure: Option<&Arc<Departure>>, engin
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+    use std::thread;
+
+    use super::*;
+
+    const SETTINGS: &str = r#"
+cluster: demo
+engine: mysql
+member: { id: 1, name: m1 }
+directory: /tmp/agent
+listen: { host: 127.0.0.1, peer: 1, api: 2, read_write: 3 }
+members: [{ id: 1, name: m1, peer: "127.0.0.1:1", api: "127.0.0.1:2", database: "127.0.0.1:4" }]
+database: { data_dir: /d, run_dir: /r, port: 4, admin_password_file: /a, replication_password_file: /b }
+supervisor: { socket: /s }
+tls: { development: /tls }
+"#;
+
+    #[test]
+    fn agents_that_start_at_once_on_an_empty_folder_share_one_development_ca() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("regent.yaml");
+        std::fs::write(&path, SETTINGS).expect("written");
+        let mut config = Config::load(&path).expect("good settings");
+        // They do not meet each time.
+        for round in 0..10 {
+            config.tls = TlsFiles::Development { development: dir.path().join(format!("tls{round}")) };
+            let together = Barrier::new(3);
+            let start = |id: u64| {
+                together.wait();
+                load_tls(&config, Some(MemberId(id))).expect("a certificate").view().signed_by.clone()
+            };
+            let [first, second, third] = thread::scope(|scope| {
+                let agents = [1, 2, 3].map(|id| scope.spawn(move || start(id)));
+                agents.map(|agent| agent.join().expect("it starts"))
+            });
+            assert!(first == second && first == third, "{first}, {second}, {third}");
+        }
+    }
+}

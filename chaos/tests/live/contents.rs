@@ -1,5 +1,6 @@
-//! Somebody writes on a replica, past the log (MySQL, MariaDB).
+//! Wrong rows on a replica: somebody writes there past the log (MySQL, MariaDB), or its disk changes a byte (PostgreSQL).
 
+use std::fs;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
@@ -13,32 +14,32 @@ use regent_core::{EngineKind, MemberId};
 use super::{ANSWERED, Day, SHOWN, WHOLE, WRONGED};
 
 const ROWS: u64 = 100;
-const SUM: &str = "SELECT CAST(COALESCE(SUM(v), 0) AS SIGNED) FROM wronged";
+/// The row that is changed.
+const ROW: i32 = 42;
 
 // === impl Day ===
 
 impl Day {
     /// Its rows are found to be the wrong ones; it is no successor meanwhile, is copied anew, and proven equal.
     pub(super) async fn wrong_rows(&self) -> Result<()> {
-        println!("somebody writes on a replica");
+        println!("wrong rows on a replica");
         self.becomes_replica(WRONGED).await?;
         let primary = self.cluster.wait_healthy(WHOLE).await?.primary.context("the primary")?;
         let rows: Vec<String> = (1..=ROWS).map(|id| format!("({id}, {id})")).collect();
         let right = ROWS * (ROWS + 1) / 2;
         let mut writer = self.session(primary).await?;
-        writer.execute("CREATE TABLE wronged (id INT PRIMARY KEY, v INT NOT NULL) ENGINE=InnoDB".to_owned()).await?;
+        // A vacuum would bring the changed page anew.
+        let kind = if self.is_postgres() { "WITH (autovacuum_enabled = off)" } else { "ENGINE=InnoDB" };
+        writer.execute(format!("CREATE TABLE wronged (id INT PRIMARY KEY, v INT NOT NULL) {kind}")).await?;
         writer.execute(format!("INSERT INTO wronged VALUES {}", rows.join(", "))).await?;
         self.holds(right).await?;
 
-        let [open, close] = match self.cluster.engine() {
-            EngineKind::Mysql => ["SET GLOBAL super_read_only = OFF", "SET GLOBAL super_read_only = ON"],
-            _ => ["DO 0", "DO 0"],
-        };
-        let wrong = "UPDATE wronged SET v = v + 1000 WHERE id = 42";
-        let sql = format!("SET SESSION sql_log_bin = 0; {open}; {wrong}; {close}");
-        self.session(WRONGED).await?.execute(sql).await?;
+        if self.is_postgres() {
+            self.change_a_byte(primary, &mut writer).await?;
+        } else {
+            self.write_past_the_log().await?;
+        }
         let began = u64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_millis())?;
-        compare(&self.cluster, WRONGED).await?;
 
         let differs = |view: &ClusterView| told(view).is_some_and(|told| !told.differences.is_empty());
         let view = self.cluster.wait_until("the table that differs", WHOLE, differs).await?;
@@ -57,12 +58,46 @@ impl Day {
         self.whole().await
     }
 
+    async fn write_past_the_log(&self) -> Result<()> {
+        let [open, close] = match self.cluster.engine() {
+            EngineKind::Mysql => ["SET GLOBAL super_read_only = OFF", "SET GLOBAL super_read_only = ON"],
+            _ => ["DO 0", "DO 0"],
+        };
+        let sql = format!("SET SESSION sql_log_bin = 0; {open}; UPDATE wronged SET v = v + 1000 WHERE id = {ROW}; {close}");
+        self.session(WRONGED).await?.execute(sql).await?;
+        compare(&self.cluster, WRONGED).await
+    }
+
+    /// Pages have checksums in every version, so the server calls this one damaged. Nobody asks for a comparison: one follows each start.
+    async fn change_a_byte(&self, primary: MemberId, writer: &mut Session) -> Result<()> {
+        // Else the primary's first reader sets hint bits, and with checksums that sends the whole page.
+        writer.execute("VACUUM FREEZE wronged".to_owned()).await?;
+        let database = writer.number("SELECT oid::bigint FROM pg_database WHERE datname = current_database()", ANSWERED).await?;
+        let table = writer.number("SELECT pg_relation_filenode('wronged')::bigint", ANSWERED).await?;
+        // The page is in the replica's file then, and its recovery begins after all that has written it.
+        self.cluster.checkpoint(primary).await?;
+        self.cluster.stop_member(WRONGED)?;
+        let file = self.cluster.data_dir(WRONGED)?.join(format!("base/{database}/{table}"));
+        let mut bytes = fs::read(&file).with_context(|| format!("read {}", file.display()))?;
+        let row = ROW.to_ne_bytes().repeat(2);
+        let at = bytes.windows(row.len()).position(|window| window == row.as_slice()).context("the row in its file")?;
+        bytes[at + size_of::<i32>()] ^= 1;
+        fs::write(&file, bytes)?;
+        self.cluster.start_member(WRONGED)
+    }
+
+    fn is_postgres(&self) -> bool {
+        self.cluster.engine() == EngineKind::Postgres
+    }
+
     /// Waits until the replica has these rows.
     async fn holds(&self, sum: u64) -> Result<()> {
+        let number = if self.is_postgres() { "BIGINT" } else { "SIGNED" };
+        let sql = format!("SELECT CAST(COALESCE(SUM(v), 0) AS {number}) FROM wronged");
         let mut last = None;
         for _ in 0..200 {
             let found = match self.session(WRONGED).await {
-                Ok(mut session) => session.number(SUM, ANSWERED).await.ok(),
+                Ok(mut session) => session.number(&sql, ANSWERED).await.ok(),
                 Err(_) => None,
             };
             if found == Some(sum) {
@@ -74,11 +109,11 @@ impl Day {
         anyhow::bail!("{WRONGED} holds {last:?}, not {sum}")
     }
 
-    /// An administrator's.
+    /// An administrator's; with PostgreSQL, which lets that one in by the socket alone, the application's.
     async fn session(&self, id: MemberId) -> Result<Session> {
-        let admin = self.admin()?;
-        let server = admin.members.iter().find(|target| target.member == id.0).context("its server")?.database;
-        Ok(Session::open(&admin, server, ANSWERED).await?)
+        let targets = if self.is_postgres() { (*self.targets).clone() } else { self.admin()? };
+        let server = targets.members.iter().find(|target| target.member == id.0).context("its server")?.database;
+        Ok(Session::open(&targets, server, ANSWERED).await?)
     }
 }
 

@@ -80,3 +80,42 @@ pub(super) fn on(blueprint: &Blueprint) -> Vec<Note> {
     }
     notes
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::inject::KNOWN;
+
+    /// What is said of a roll-out with this `maxUnavailable`.
+    fn wide(replicas: i32, most: &Value) -> Option<Note> {
+        let set = json!({
+            "metadata": { "name": "c", "namespace": "shop", "uid": "u-1" },
+            "spec": {
+                "serviceName": "c", "selector": {}, "volumeClaimTemplates": [{ "metadata": { "name": "data" } }],
+                "replicas": replicas, "updateStrategy": { "rollingUpdate": { "maxUnavailable": most } },
+                "template": {
+                    "metadata": { "labels": { names::INJECT: names::ENABLED } },
+                    "spec": { "containers": [{
+                        "name": "db", "image": "postgres:17", "volumeMounts": [{ "name": "data", "mountPath": "/var/lib/postgresql/data" }],
+                    }] },
+                },
+            },
+        });
+        let blueprint = Blueprint::of(&serde_json::from_value(set).unwrap(), KNOWN).unwrap().unwrap();
+        on(&blueprint).into_iter().find(|note| note.reason == "WideRollout")
+    }
+
+    #[test]
+    fn a_roll_out_that_ends_several_members_at_once_is_warned_of() {
+        for (replicas, most, ended) in [(3, json!(2), 2), (3, json!("34%"), 2), (5, json!("50%"), 3)] {
+            let note = wide(replicas, &most).expect("a warning");
+            let words = format!("maxUnavailable lets a roll-out end {ended} members at once");
+            assert!(note.warning && note.text.contains(&words), "{most} of {replicas}: {note:?}");
+        }
+        for (replicas, most) in [(3, json!(null)), (3, json!(1)), (3, json!("33%")), (1, json!(2))] {
+            assert_eq!(wide(replicas, &most), None, "{most} of {replicas}");
+        }
+    }
+}

@@ -83,3 +83,23 @@ impl Book {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_remembered_address_outlives_a_failed_look_up_until_the_member_has_another_name() {
+        let (book, member) = (Book::default(), MemberId(2));
+        // Without a port the look-up fails before any name server is asked.
+        book.learn(member, "m2.invalid");
+        book.find(member).await.expect_err("it never resolved");
+        let last = SocketAddr::from(([127, 0, 0, 1], 1));
+        book.places().get_mut(&member).expect("a place").resolved = Some(last);
+        for _ in 0..2 {
+            assert_eq!(book.find(member).await, Ok(last));
+        }
+        assert!(book.set(member, "moved.invalid"));
+        book.find(member).await.expect_err("that was the address of another name");
+    }
+}

@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use regent_consensus::{Consensus, Holder, InitialiseError, Tls, ask};
@@ -41,6 +41,30 @@ async fn a_lost_member_is_replaced_in_one_change() {
     cluster.member(leader).replace_voter(lost, MemberId(4), SOON).await.unwrap();
     let view = cluster.member(leader).metrics();
     assert!(view.voters.contains(&MemberId(4)) && !view.voters.contains(&lost) && view.voters.len() == 3, "{view:?}");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_that_was_left_half_done_ends_with_the_voters_that_it_wanted() {
+    let mut cluster = Cluster::new(4, 3).await;
+    cluster.create().await;
+    let leader = leading(&cluster);
+    let address = cluster.options(leader).peers[&MemberId(4)].clone();
+    cluster.member(leader).add_learner(MemberId(4), &address, SOON).await.unwrap();
+    let goes = cluster.follower(leader);
+    let stays = (1..=3).find(|id| *id != leader && *id != goes).unwrap();
+    // The new voters have no majority, and whoever asked gives up between the two steps.
+    cluster.stop(stays).await;
+    cluster.stop(4).await;
+    cluster.member(leader).replace_voter(MemberId(goes), MemberId(4), Duration::from_secs(1)).await.unwrap_err();
+    cluster.start(stays).await;
+    assert!(cluster.member(stays).propose(pause(true), SOON).await.unwrap().is_done());
+    let now = cluster.member(cluster.leader_among(&[1, 2, 3]).await);
+    assert!(now.metrics().joint, "{:?}", now.metrics());
+    now.settle(SOON).await.unwrap();
+    let view = now.metrics();
+    let wanted = BTreeSet::from([leader, stays, 4].map(MemberId));
+    assert_eq!((view.voters.iter().copied().collect::<BTreeSet<_>>(), view.joint), (wanted, false), "{view:?}");
     cluster.shutdown().await;
 }
 

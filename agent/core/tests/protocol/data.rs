@@ -157,6 +157,62 @@ fn a_history_that_has_parted_is_rewound_once_where_the_engine_can_and_copied_who
     }
 }
 
+/// B is outside of the sync set, has parted, and begins its first copy: that one's number.
+fn is_copied() -> (Machine, u64) {
+    let mut state = serving();
+    set_members(&mut state, &[C]);
+    let mut b = Machine::start(Record { has_data: true, ..Record::default() }, &state);
+    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("it follows");
+    let begun = b.step(Input::OpDone { id, outcome: parted() });
+    let Some((id, Op::Reclone { .. })) = op(&begun) else { panic!("{begun:?}") };
+    (b, id)
+}
+
+/// Ends `copy`, after which B starts and never streams: the next copy's number, and the seconds until it is begun.
+fn next_copy(b: &mut Machine, copy: u64, outcome: OpOutcome) -> (u64, u64) {
+    b.step(Input::Exited { reason: "stopped".to_owned() });
+    let ended = b.now;
+    let mut outputs = b.step(Input::OpDone { id: copy, outcome });
+    loop {
+        let seconds = (b.now - ended) / 1000;
+        assert!(seconds < 3600, "no copy follows");
+        outputs = match op(&outputs) {
+            Some((id, Op::Reclone { .. })) => return (id, seconds),
+            Some((id, Op::Start)) => b.step(Input::OpDone { id, outcome: held(9) }),
+            Some((id, _)) => b.step(Input::OpDone { id, outcome: parted() }),
+            None => {
+                b.now += 100;
+                let told = b.step(Input::Tick);
+                outputs.extend(told.iter().cloned());
+                [b.sync(&outputs), told].concat()
+            }
+        };
+    }
+}
+
+#[test]
+fn copies_that_lead_to_no_stream_follow_each_other_after_a_pause_that_doubles_up_to_ten_minutes() {
+    let (mut b, mut copy) = is_copied();
+    for pause in [0, 30, 60, 120, 240, 480, 600] {
+        let (next, seconds) = next_copy(&mut b, copy, OpOutcome::Done);
+        assert_eq!(seconds, pause);
+        copy = next;
+    }
+}
+
+#[test]
+fn why_the_last_copy_failed_is_told_until_one_succeeds() {
+    let trouble = |b: &Machine| b.member.report(super::support::at(b.now)).trouble;
+    let (mut b, first) = is_copied();
+    let failed = OpOutcome::Failed { reason: "no room".to_owned(), refused: false, diverged: false, unknown: false };
+    let (second, _) = next_copy(&mut b, first, failed);
+    let told = trouble(&b);
+    assert!(told.contains("the last copy failed: no room"), "{told}");
+    next_copy(&mut b, second, OpOutcome::Done);
+    let told = trouble(&b);
+    assert!(told.contains("must be copied anew") && !told.contains("no room"), "{told}");
+}
+
 #[test]
 fn what_is_half_rewound_is_never_started() {
     let served = Record { has_data: true, appointed: Some((Epoch(1), NONCE)), vacated: Epoch(1), ..Record::default() };
@@ -175,12 +231,7 @@ fn what_is_half_rewound_is_never_started() {
 /// Nobody can be copied from yet, or a person is to say that its data may go.
 #[test]
 fn a_copy_that_is_refused_before_anything_was_stopped_leaves_the_server_running() {
-    let mut state = serving();
-    set_members(&mut state, &[C]);
-    let mut b = Machine::start(Record { has_data: true, ..Record::default() }, &state);
-    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("it follows");
-    let begun = b.step(Input::OpDone { id, outcome: parted() });
-    let Some((id, Op::Reclone { .. })) = op(&begun) else { panic!("{begun:?}") };
+    let (mut b, id) = is_copied();
     let outcome = OpOutcome::Failed { reason: "not now".to_owned(), refused: true, diverged: false, unknown: false };
     let outputs = b.step(Input::OpDone { id, outcome });
     assert!(op(&outputs).is_none(), "{outputs:?}");

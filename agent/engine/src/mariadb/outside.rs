@@ -22,6 +22,7 @@ use crate::host::Host;
 use crate::my_dump::DOING;
 use crate::my_rights::Rights;
 use crate::my_session::{Call, Kept, Row, Session, SqlError, Target, literal};
+use crate::my_setup::SILENT;
 use crate::outside::{Look, Outside, Permit, Place};
 
 /// Accounts: somebody may hold a lock for a while.
@@ -105,15 +106,16 @@ impl Server {
         let mut session = self.connect(call).await?;
         let is_logged = self.place.is_site || Rights::ask(&mut session, call).await?.is_limited();
         if !is_logged {
-            session.run(call, "SET SESSION sql_log_bin = 0").await?;
+            session.run(call, SILENT).await?;
         }
         Ok((session, is_logged))
     }
 
-    async fn change(&self, call: &Call, permit: &dyn Permit) -> Result<Session, EngineError> {
-        let (session, _) = self.connect_to_change(call).await?;
+    /// The same, while the `permit` holds.
+    async fn change(&self, call: &Call, permit: &dyn Permit) -> Result<(Session, bool), EngineError> {
+        let connected = self.connect_to_change(call).await?;
         match permit.holds().await {
-            true => Ok(session),
+            true => Ok(connected),
             false => Err(call.error(Fault::Refused, "another agent decides by now")),
         }
     }
@@ -244,8 +246,10 @@ impl Outside for Server {
 
     async fn close(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError> {
         let call = Call::new("close the server outside", deadline);
-        let mut session = self.change(&call, permit).await?;
-        if Rights::ask(&mut session, &call).await?.is_limited() {
+        let (mut session, is_logged) = self.change(&call, permit).await?;
+        // At another site all is logged, whatever the login may do.
+        let is_limited = if self.place.is_site { Rights::ask(&mut session, &call).await?.is_limited() } else { is_logged };
+        if is_limited {
             // Before anything is made there: it would be history.
             return Err(call.error(Fault::Refused, "the login has no SUPER, and cannot close it: have it stopped"));
         }
@@ -295,7 +299,7 @@ impl Outside for Server {
 
     async fn open(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("open the server outside", deadline);
-        let mut session = self.change(&call, permit).await?;
+        let (mut session, _) = self.change(&call, permit).await?;
         let now = session.row(&call, LOOK).await?.unwrap_or_default();
         if !now.flag("closed") {
             return Ok(());

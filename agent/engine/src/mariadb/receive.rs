@@ -16,7 +16,7 @@ use super::state::{Channel, Snapshot, numbers, reached};
 use super::write::end_clients;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::my_session::{APPLY, Call, Session, literal};
+use crate::my_session::{APPLY, Call, Session, literal, seconds};
 use crate::my_tls;
 use crate::types::{Held, Upstream};
 use crate::wire::{self, Trust};
@@ -116,8 +116,8 @@ async fn reach_applied(sql: &mut Session, call: &Call, goal: &str) -> Result<(),
 
 /// One slice of waiting.
 async fn wait_applied(sql: &mut Session, call: &Call, goal: &str, at_most: Duration) -> Result<(), EngineError> {
-    let slice = DRAIN_SLICE.min(at_most).min(call.left().saturating_sub(Duration::from_millis(10))).as_secs_f64().max(0.001);
-    Ok(sql.run(call, &format!("SELECT MASTER_GTID_WAIT({}, {slice:.3})", literal(goal))).await?)
+    let slice = seconds(DRAIN_SLICE.min(at_most).min(call.left().saturating_sub(Duration::from_millis(10))));
+    Ok(sql.run(call, &format!("SELECT MASTER_GTID_WAIT({}, {slice})", literal(goal))).await?)
 }
 
 /// Applies everything that was received completely, if that takes no longer than `patience`. The receiver must be stopped.

@@ -285,4 +285,18 @@ mod tests {
         assert!(copy.is_fresh_copy());
         assert_eq!(copy.executed().expect("GTIDs").to_string(), "0-1-7");
     }
+
+    #[test]
+    fn an_applier_that_finds_other_data_needs_a_copy_and_one_that_was_held_up_does_not() {
+        let diverged = |applier_errno: u64| Channel { applier_errno, ..Channel::default() }.diverged();
+        let rows_and_tables = [1032, 1050, 1062, 1146, 1950];
+        let applied_twice = [1125, 1128, 1304, 1305, 1359, 1360, 1507, 1517, 1537, 1539, 1826];
+        for number in rows_and_tables.into_iter().chain(applied_twice) {
+            assert!(diverged(number), "{number}");
+        }
+        // None, a full disk, a lock, a deadlock.
+        for number in [0, 1021, 1205, 1213] {
+            assert!(!diverged(number), "{number}");
+        }
+    }
 }

@@ -51,3 +51,17 @@ impl Row {
         self.columns.iter().any(|(name, _)| name.eq_ignore_ascii_case(column))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_of_mariadbs_words_for_read_only_is_a_yes() {
+        let flag = |value: &str| Row::new(vec![("read_only".to_owned(), Some(value.to_owned()))]).flag("read_only");
+        for value in ["1", "ON", "NO_LOCK", "NO_LOCK_NO_ADMIN"] {
+            assert!(flag(value), "{value}");
+        }
+        assert!(!flag("0") && !flag("OFF"));
+    }
+}

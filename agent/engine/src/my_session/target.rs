@@ -69,9 +69,8 @@ impl Target {
     }
 
     /// What its sessions write is no history. For accounts that may say so.
-    pub(crate) fn silent(mut self) -> Self {
-        self.setup.push_str(SILENT);
-        self
+    pub(crate) fn silent(self) -> Self {
+        self.with_setup(SILENT)
     }
 
     /// With one more statement after connecting.

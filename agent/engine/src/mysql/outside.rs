@@ -19,6 +19,7 @@ use crate::host::Host;
 use crate::my_dump::{self, DOING};
 use crate::my_rights::Rights;
 use crate::my_session::{Call, Kept, Row, Session, SqlError, Target, literal};
+use crate::my_setup::SILENT;
 use crate::outside::{Look, Outside, Permit, Place};
 
 /// Accounts and plugins: somebody may hold a lock for a while.
@@ -299,8 +300,8 @@ impl Outside for Server {
             return Err(call.error(Fault::Refused, "another agent decides by now"));
         }
         if session.row(&call, LOOK).await?.unwrap_or_default().flag("closed") {
-            let open = "SET SESSION sql_log_bin = 0; SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF; RESET PERSIST IF EXISTS super_read_only";
-            session.run(&call, &format!("{open}; {NO_MARK}")).await?;
+            let open = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF; RESET PERSIST IF EXISTS super_read_only";
+            session.run(&call, &format!("{SILENT}; {open}; {NO_MARK}")).await?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use super::state::{State, gtids};
 use super::xa;
 use super::{accounts, by_position};
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, Lease, Session, SqlError, literal};
+use crate::my_session::{Call, Lease, Session, SqlError, literal, seconds};
 use crate::types::{Demoted, SyncRule};
 
 /// How long a fence waits for the control connection before it opens one of its own.
@@ -106,10 +106,9 @@ impl Mysql {
             return Err(call.error(Fault::Refused, reason));
         }
         let received = literal(&channel.received.to_string());
-        // 0 would mean "for ever".
-        let wait = call.left().saturating_sub(RESERVE).as_secs_f64().max(0.001);
+        let wait = seconds(call.left().saturating_sub(RESERVE));
         let start = if channel.applier_on { "" } else { "START REPLICA SQL_THREAD; " };
-        let sql = format!("{start}SELECT WAIT_FOR_EXECUTED_GTID_SET({received}, {wait:.3}) AS late");
+        let sql = format!("{start}SELECT WAIT_FOR_EXECUTED_GTID_SET({received}, {wait}) AS late");
         match session.row(call, &sql).await?.and_then(|row| row.number("late")) {
             Some(0) => Ok(()),
             _ => Err(call.error(Fault::Refused, "the relay log is not applied in time; nothing was opened")),

@@ -15,7 +15,7 @@ use super::state::{Channel, State, gtids};
 use super::{Mysql, by_position, log_place};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
-use crate::my_session::{APPLY, Call, Session, Target, literal};
+use crate::my_session::{APPLY, Call, Session, Target, literal, seconds};
 use crate::my_tls;
 use crate::types::{Held, Upstream};
 use crate::wire;
@@ -39,10 +39,9 @@ impl Mysql {
         if let Some(Position::Mysql(reach)) = reach
             && !(log_place::is_mentioned(&reach.to_string()) && by_position::wait_for(reach, &mut session, call).await?)
         {
-            // Zero would mean "for ever".
-            let wait = call.left().saturating_sub(RESERVE).as_secs_f64().max(0.001);
+            let wait = seconds(call.left().saturating_sub(RESERVE));
             // The result does not matter: the position that is reported tells.
-            let sql = format!("DO WAIT_FOR_EXECUTED_GTID_SET({}, {wait:.3})", literal(&reach.to_string()));
+            let sql = format!("DO WAIT_FOR_EXECUTED_GTID_SET({}, {wait})", literal(&reach.to_string()));
             session.run(call, &sql).await?;
         }
         let state = State::read_stopped(&mut session, call).await?;
@@ -82,14 +81,8 @@ impl Mysql {
         }
         // The primary itself is where it was.
         let near = &my_tls::near(&self.config, EngineKind::Mysql, upstream, call)?;
-        if state.is_by_position() {
-            if upstream.member.is_outside() {
-                return self.go_on_by_position(&state, near, &mut session, call).await;
-            }
-            by_position::leave(&state, upstream, &mut session, call).await?;
-            state = State::read(&mut session, call).await?;
-        } else if upstream.member.is_outside() && by_position::has_lost_its_place(&state, upstream) {
-            return Err(call.error(Fault::Diverged, by_position::NO_PLACE));
+        if self.follows_by_position(&mut state, upstream, near, &mut session, call).await? {
+            return Ok(());
         }
         if self.receives(&state, near) {
             // What stopped the applier may have passed. What the receiver has acknowledged is left alone: a change of source while the
@@ -116,6 +109,28 @@ impl Mysql {
         self.channel_left.store(false, Ordering::Relaxed);
         self.config.replication_password.give();
         see_attached(&mut session, &upstream.superseded, ATTACH, call).await
+    }
+
+    /// Goes on by file and position where it does so and `upstream` is the server outside: whether it does. For a member it leaves that
+    /// way, and `state` is read anew.
+    async fn follows_by_position(
+        &self,
+        state: &mut State,
+        upstream: &Upstream,
+        near: &Upstream,
+        session: &mut Session,
+        call: &Call,
+    ) -> Result<bool, EngineError> {
+        if state.is_by_position() {
+            if upstream.member.is_outside() {
+                return self.go_on_by_position(state, near, session, call).await.map(|()| true);
+            }
+            by_position::leave(state, upstream, session, call).await?;
+            *state = State::read(session, call).await?;
+        } else if upstream.member.is_outside() && by_position::has_lost_its_place(state, upstream) {
+            return Err(call.error(Fault::Diverged, by_position::NO_PLACE));
+        }
+        Ok(false)
     }
 
     /// Regent's own tables are in no history, so only a directory that it initialised or copied has them. A promotion

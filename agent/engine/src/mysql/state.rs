@@ -294,3 +294,23 @@ impl Channel {
 pub(super) fn gtids(text: &str, call: &Call) -> Result<GtidSet, EngineError> {
     text.parse().map_err(|error| call.error(Fault::Server, format!("read a position: {error}")))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_applier_that_finds_other_data_or_a_torn_relay_log_needs_a_copy_and_one_that_was_held_up_does_not() {
+        let diverged = |number: u64| Channel { applier_error: (number, String::new()), ..Channel::default() }.diverged();
+        let rows_and_tables = [1032, 1050, 1062, 1146, 13146];
+        let applied_twice = [1125, 1128, 1304, 1305, 1359, 1360, 1440, 1507, 1517, 1537, 1539, 1826];
+        let unreadable = [1594, 13121];
+        for number in rows_and_tables.into_iter().chain(applied_twice).chain(unreadable) {
+            assert!(diverged(number), "{number}");
+        }
+        // None, a full disk, a lock, a deadlock.
+        for number in [0, 1021, 1205, 1213] {
+            assert!(!diverged(number), "{number}");
+        }
+    }
+}

@@ -82,3 +82,24 @@ async fn house_rules_a_wrong_settings_file_and_a_busy_primary_keep_no_replica_fr
     replica.engine.heed(&replica.host.log_tail());
     replica.host.start(&replica.engine).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_for_which_too_little_wal_was_kept_names_the_limit() {
+    let cluster = Cluster::with("pg-limited", 2, |_| vec![("max_slot_wal_keep_size".to_owned(), "32MB".to_owned())]).await;
+    let (primary, replica) = (&cluster.members[0], &cluster.members[1]);
+    replica.stop().await;
+    cluster.copy(1).await;
+    // Beyond the 64 MiB that are kept without any slot, too.
+    let write = "SELECT count(pg_logical_emit_message(false, 'x', repeat('x', 1000000))) FROM generate_series(1, 100)";
+    let mut admin = superuser(primary.port).await;
+    for sql in [write, "CHECKPOINT"] {
+        sqlx::raw_sql(sql).execute(&mut admin).await.expect(sql);
+    }
+    cluster.follow(1, true).await;
+    let told = until("the reason", async || match replica.engine.status(LONG).await.expect("status").receiver {
+        Some(receiver) if receiver.diverged => Ok(receiver.error),
+        other => Err(format!("{other:?}\n{}", cluster.logs())),
+    })
+    .await;
+    assert!(told.contains("max_slot_wal_keep_size (32MB)"), "{told}");
+}

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Write as _;
 use std::time::Duration;
 
-use regent_core::server_settings;
+use regent_core::{MemberId, server_settings};
 use regent_engine::{Engine as _, SyncRule};
 use sqlx::postgres::PgConnection;
 use sqlx::{AssertSqlSafe, Row as _};
@@ -16,6 +16,9 @@ use super::support::wait::LONG;
 const HURRY: &str = "idle_session_timeout = 200ms\nidle_in_transaction_session_timeout = 1ms\nstatement_timeout = 1ms\nlock_timeout = 1ms\n\
      exit_on_error = on\ndefault_transaction_read_only = on\njit_above_cost = 0\narchive_cleanup_command = 'false'\n\
      work_mem = 64kB\ntemp_file_limit = 0\nhot_standby_feedback = off\n";
+
+/// PostgreSQL 17 and later. It counts for a login, too; and it ends before Regent's wait for a lock does.
+const HURRY_17: &str = "transaction_timeout = 1500ms\n";
 
 /// Name, type, value, other values.
 async fn owned(session: &mut PgConnection) -> Vec<[String; 4]> {
@@ -53,14 +56,17 @@ fn another([name, kind, value, others]: &[String; 4]) -> String {
 async fn whatever_stands_in_postgresql_conf_regents_own_settings_and_sessions_stay_as_they_are() {
     let cluster = Cluster::new("pg-owned", 1).await;
     let member = &cluster.members[0];
-    let before = owned(&mut superuser(member.port).await).await;
+    let mut admin = superuser(member.port).await;
+    let more = if admin.server_version_num() >= Some(170_000) { HURRY_17 } else { "" };
+    let before = owned(&mut admin).await;
+    drop(admin);
     assert!(before.len() > 40, "{before:?}");
     member.stop().await;
 
     let lines: String = before.iter().map(|setting| format!("{} = '{}'\n", setting[0], another(setting))).collect();
     let path = member.host.outside(&member.host.data_dir()).join("postgresql.conf");
     let mut file = fs::OpenOptions::new().append(true).open(path).expect("the settings file");
-    file.write_all(format!("\n{lines}{HURRY}").as_bytes()).expect("write");
+    file.write_all(format!("\n{lines}{HURRY}{more}").as_bytes()).expect("write");
     member.host.start(&member.engine).await;
     member.freeze().await;
     member.engine.promote(&SyncRule::none(), LONG).await.expect("promote");
@@ -82,6 +88,15 @@ async fn whatever_stands_in_postgresql_conf_regents_own_settings_and_sessions_st
     member.engine.probe_write(LONG).await.expect("a write");
     app(member.port).await.expect("an account of today");
     login(member.port, "legacy", "oldpw").await.expect("an old account");
+
+    // A statement of Regent's that takes long ends by Regent's own limit.
+    let patient = "SELECT set_config(name, '0', false) FROM pg_settings \
+         WHERE name IN ('transaction_timeout', 'idle_in_transaction_session_timeout', 'lock_timeout')";
+    for sql in [patient, "BEGIN; LOCK pg_authid IN SHARE MODE"] {
+        sqlx::raw_sql(sql).execute(&mut admin).await.expect(sql);
+    }
+    let held_up = member.engine.include(MemberId(9), LONG).await.expect_err("the accounts are locked");
+    assert!(held_up.detail.contains("55P03"), "{held_up}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

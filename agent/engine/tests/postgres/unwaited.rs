@@ -34,6 +34,24 @@ async fn a_write_of_a_session_that_did_not_wait_may_be_lost_and_the_former_prima
     assert!(told.detail.contains("our history ends at"), "{told}");
 }
 
+/// docs/limits.md says so, for as long as the server is so.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_time_out_ends_the_wait_of_a_commit_inside_a_procedure_and_of_no_other() {
+    let cluster = Cluster::new("pg-procedure", 2).await;
+    let port = cluster.members[0].port;
+    let (mut plain, mut caller) = (app(port).await.expect("connect"), app(port).await.expect("connect"));
+    let procedure = "CREATE PROCEDURE p() LANGUAGE plpgsql AS $$BEGIN INSERT INTO t VALUES (1); COMMIT; END$$";
+    sqlx::raw_sql(procedure).execute(&mut caller).await.expect("a procedure");
+    cluster.members[1].freeze().await;
+    for session in [&mut plain, &mut caller] {
+        sqlx::raw_sql("SET statement_timeout = '500ms'").execute(session).await.expect("anybody may");
+    }
+    let waiting = tokio::time::timeout(WAITS * 2, sqlx::raw_sql("INSERT INTO t VALUES (2)").execute(&mut plain)).await;
+    assert!(waiting.is_err(), "a usual commit waits beyond the time-out: {waiting:?}");
+    let called = tokio::time::timeout(LONG, sqlx::raw_sql("CALL p()").execute(&mut caller)).await;
+    called.expect("the wait has ended").expect("it is told as done, though no replica has it");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rule_that_somebody_has_taken_away_is_set_again() {
     let cluster = Cluster::new("pg-reset", 2).await;

@@ -14,7 +14,7 @@ use super::support::wired::{SECRET, Tap};
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// m2's account, without TLS.
-async fn plain(port: u16) -> Result<PgConnection, sqlx::Error> {
+pub(super) async fn plain(port: u16) -> Result<PgConnection, sqlx::Error> {
     let options =
         PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port).username("regent_m2").password("re:pl\\i'2");
     options.database("postgres").ssl_mode(PgSslMode::Disable).disable_statement_logging().connect().await

@@ -50,3 +50,42 @@ impl KeptFile {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use regent_core::verify::Table;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn what_was_written_is_read_after_a_restart_and_a_missing_or_torn_file_begins_anew() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let table = |name: &str| Some(Table { database: "app".to_owned(), schema: "public".to_owned(), name: name.to_owned() });
+        let unproven = vec![Unproven { table: "app.public.b".to_owned(), why: "it changes all the time".to_owned() }];
+        let place = Place {
+            finished: table("b"),
+            done: 2,
+            left: 3,
+            table: table("c"),
+            after: Some(vec!["7".to_owned(), "it's \"ü\"".to_owned()]),
+            end: Some(vec!["9".to_owned(), String::new()]),
+            unproven: unproven.clone(),
+            differs: vec!["app.public.a".to_owned()],
+        };
+        let kept = Kept {
+            place: Some(place),
+            proven_at_ms: Some(4),
+            ended_at_ms: Some(5),
+            differences: vec![Difference { table: "app.public.a".to_owned(), at_ms: 6, then: "a copy".to_owned(), wrong: true }],
+            unproven,
+            copying: true,
+            copied: true,
+        };
+        let read = || KeptFile::new(dir.path()).read();
+        assert_eq!(read(), Kept::default());
+        KeptFile::new(dir.path()).write(&kept).await;
+        assert_eq!(read(), kept);
+        std::fs::write(dir.path().join("verify.json"), r#"{"place":{"done":"#).expect("written");
+        assert_eq!(read(), Kept::default());
+    }
+}

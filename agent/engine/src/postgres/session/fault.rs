@@ -46,6 +46,7 @@ mod tests {
         assert_eq!(classify("25006", "cannot execute UPDATE in a read-only transaction"), Fault::ReadOnly);
         assert_eq!(classify("55000", "recovery is in progress"), Fault::ReadOnly);
         assert_eq!(classify("57P03", "the database system is starting up"), Fault::Unreachable);
+        assert_eq!(classify("57P05", "terminating connection due to idle-session timeout"), Fault::Unreachable);
         assert_eq!(classify("XX000", "could not fsync file: Input/output error"), Fault::DiskFailed);
         assert_eq!(classify("42601", "syntax error"), Fault::Server);
         let wraparound = "database is not accepting commands that assign new transaction IDs to avoid wraparound data loss";
