@@ -57,8 +57,8 @@ pub struct Options {
     #[arg(long)]
     pub database: Option<String>,
     /// What is done, separated by commas: kill-server, kill-container, kill-agent, upgrade-agent, delete-pod, force-delete,
-    /// lose-volume, power-off, power-cut, drain, rolling-update, scale, api-down, api-down-kill, webhook-down; or all. With an object of kind
-    /// Database of that name also change-settings, more-members, sleep.
+    /// lose-volume, power-off, power-cut, drain, rolling-update, scale, api-down, api-down-kill, webhook-down; or all, or each second one:
+    /// odd, even. With an object of kind Database of that name also change-settings, more-members, sleep.
     #[arg(long, default_value = "kill-server,delete-pod,force-delete,power-off")]
     pub faults: Faults,
     /// File with an object of kind Database: it is applied first, and its first write through the Service is waited for.

@@ -187,10 +187,11 @@ impl FromStr for Faults {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text == "all" {
-            return Ok(Self(Fault::ALL.to_vec()));
+        match text {
+            "all" => Ok(Self(Fault::ALL.to_vec())),
+            "odd" | "even" => Ok(Self(Fault::ALL.into_iter().skip(usize::from(text == "even")).step_by(2).collect())),
+            _ => text.split(',').map(|one| one.trim().parse()).collect::<Result<_, _>>().map(Self),
         }
-        text.split(',').map(|one| one.trim().parse()).collect::<Result<_, _>>().map(Self)
     }
 }
 

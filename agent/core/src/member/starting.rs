@@ -47,7 +47,9 @@ impl Member {
         let soon = self.starts.successor_by.is_some_and(|at| now.raw < at.raw);
         let sync = &self.state.sync;
         let others = sync.members.iter().filter(|id| **id != self.config.id).count() as u64;
-        let comes = sync.mode == SyncMode::Sync && others > u64::from(sync.required_acks);
+        // Until it is appointed, the successor is one of them.
+        let appointed = self.state.primary.as_ref().is_some_and(|primary| primary.member != self.config.id);
+        let comes = sync.mode == SyncMode::Sync && others + u64::from(appointed) > u64::from(sync.required_acks);
         let needed = matches!(self.goal, Goal::Serve { .. }) || self.state.settings.failover.min_interval_ms > 0;
         self.config.engine != EngineKind::Postgres && soon && comes && !needed && !self.is_replaced()
     }

@@ -196,6 +196,7 @@ fn a_former_primary_whose_agent_died_too_starts_after_its_successor_serves_or_so
     let mut replaced = state.clone();
     let successor = appointment(&state, C, 9, &[A]);
     assert_eq!(replaced.apply(Command::Appoint(successor)), Applied::Changed);
+    assert!(!starts(&back().step(Input::State(Arc::new(replaced.clone())))), "what that one holds is not known before it serves");
     assert_eq!(replaced.apply(Command::Serving { member: C, epoch: Epoch(3), phases_ms: BTreeMap::new() }), Applied::Changed);
     assert!(starts(&back().step(Input::State(Arc::new(replaced)))));
     let mut alone = back();
