@@ -68,6 +68,8 @@ pub(super) fn start(config: &Config) -> Start {
         format!("--tmpdir={}.tmp", config.data_dir.display()),
         format!("--innodb-buffer-pool-size={}M", config.cache_mb),
         "--max-relay-log-size=134217728".to_owned(),
+        // A recovery reads the newest log from its beginning, and before 11.4 so does a new primary for each replica that turns to it.
+        "--max-binlog-size=16M".to_owned(),
         // The server's own defaults are for ever, and only with a replica of one's own.
         "--binlog-expire-logs-seconds=86400".to_owned(),
         "--loose-slave-connections-needed-for-purge=0".to_owned(),

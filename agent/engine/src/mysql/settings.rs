@@ -133,6 +133,9 @@ fn defaults(config: &Config) -> Vec<String> {
         "loose-replica-allow-higher-version-source=ON",
         "log-error-verbosity=2",
         "binlog-expire-logs-seconds=86400",
+        // A new primary reads its newest log from the beginning for each replica that turns to it, 10 ms a MiB of small transactions,
+        // and its first commit waits for that: 10 s with the server's own GiB. A recovery reads it, too.
+        "max-binlog-size=16M",
         // What a busy primary commits at once a replica applies at once, and syncs once: with four, 64 clients write twice as fast as it
         // follows, and a failover waits for the rest.
         "replica-parallel-workers=16",
