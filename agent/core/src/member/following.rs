@@ -108,8 +108,9 @@ impl Member {
     /// The receiver is set up by the newest sync set only once no operation is left to do it.
     pub(super) fn note_receiver(&mut self) {
         let settled = match (&self.server, &self.op) {
-            // Whatever a start receives, it acknowledges nothing.
-            (Server::Down { .. }, Some(RunningOp { op: Op::Start, .. })) => true,
+            // Whatever a start, a copy or a rewind receives, it acknowledges nothing. A primary that has shut this member out meanwhile
+            // waits for that word, and they wait for the primary.
+            (Server::Down { .. }, Some(RunningOp { op: Op::Start | Op::Reclone { .. }, .. })) => true,
             (_, Some(_)) => false,
             (Server::Down { .. } | Server::Up(What::Detached | What::Frozen(..)), None) => true,
             (Server::Up(What::Following { epoch, acknowledges, .. }), None) => {

@@ -325,3 +325,17 @@ fn a_person_may_have_a_server_copied_that_never_ends_its_start() {
     let asked = b.step(Input::Reinit);
     assert!(asked.iter().any(|output| matches!(output, Output::Kill { .. })), "{asked:?}");
 }
+
+#[test]
+fn a_member_that_is_being_rewound_tells_that_it_knows_the_newest_sync_set_and_acknowledges_nothing() {
+    let mut state = serving();
+    set_members(&mut state, &[C]);
+    let mut b = Machine::start(Record { has_data: true, ..Record::default() }, &state);
+    let id = starts_again(&mut b);
+    assert!(matches!(op(&b.step(Input::OpDone { id, outcome: parted() })), Some((_, Op::Reclone { .. }))));
+    b.step(Input::Exited { reason: "stopped".to_owned() });
+    set_members(&mut state, &[C]);
+    b.step(Input::State(Arc::new(state.clone())));
+    let report = b.member.report(super::support::at(b.now));
+    assert_eq!((report.sync_version, report.acknowledges), (state.sync.version, false), "else its account stays locked");
+}
