@@ -41,13 +41,18 @@ pub(super) async fn successor_lost(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
     let killed = round.cluster.kill_server(primary)?;
     round.struck(primary, killed.at);
-    let successor = round.successor(primary).await?.primary.context("find the successor")?;
+    let served = round.successor(primary).await?;
+    let successor = served.primary.context("find the successor")?;
     round.restarted(primary, &killed).await?;
     // It may be found out meanwhile.
     sleep(round.moment(Duration::from_secs(5))).await;
     round.cluster.stop_member(successor)?;
     round.counts = false;
-    let wrote = round.writes_go_on(round.cluster.patience()).await;
+    // An answer that is still on its way would pass for a write after the fault.
+    let wrote = match round.cluster.wait_served_after(served.epoch, round.cluster.patience()).await {
+        Ok(_) => round.writes_go_on(round.cluster.patience()).await,
+        Err(error) => Err(error),
+    };
     round.cluster.start_member(successor)?;
     // Replicas that apply more slowly than eight writers write would not join the sync set for a minute.
     round.unload().await?;

@@ -217,9 +217,9 @@ impl Stage {
         acks.retain(|ack| ack.writer < CLIENTS);
         played.event.gap_ms = largest_gap(&acks, fault_ns, now_ns).ms(now_ns);
         let outcome = outcome.and_then(|after| stopped.map(|()| after));
-        // The oracle needs no healthy cluster.
-        let seen = if let Ok(after) = &outcome { Some(after.clone()) } else { self.cluster.view().await.ok() };
-        if let Some(view) = &seen {
+        // The oracle needs no healthy cluster, but all who were appointed before the last write.
+        let last = self.cluster.view().await;
+        for view in outcome.iter().chain(&last) {
             played.problems.extend(self.learn(view, report));
         }
         played.problems.extend(self.one_writer(&before, began_ns, report)?);
