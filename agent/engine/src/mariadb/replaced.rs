@@ -31,7 +31,7 @@ pub(super) async fn start(host: &dyn Host, config: &Config, start: Start, succes
     let server = u32::try_from(config.member.0).unwrap_or(u32::MAX);
     let successor_holds = if let Position::Mariadb(held) = successor { held.newest_of(0, server) } else { 0 };
     let with = |committed| {
-        let replaced = Some(Replaced { server, successor_holds, committed }).filter(|_| successor_holds > 0);
+        let replaced = (successor_holds > 0).then(|| Box::new(Replaced { server, successor_holds, committed }));
         Start { replaced, ..start.clone() }
     };
     if host.ask(Ask::Start(with(None)), READ_LOG).await? != Done::Undecided {

@@ -36,7 +36,7 @@ pub struct Start {
     pub successor: Option<String>,
     /// MariaDB: the same. The reply may be [`super::Done::Undecided`]; an older supervisor starts the server as it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replaced: Option<Replaced>,
+    pub replaced: Option<Box<Replaced>>,
 }
 
 /// What decides whether a former primary of MariaDB gives up the end of its log.
