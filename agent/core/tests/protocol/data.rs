@@ -335,7 +335,8 @@ fn a_member_that_is_being_rewound_tells_that_it_knows_the_newest_sync_set_and_ac
     assert!(matches!(op(&b.step(Input::OpDone { id, outcome: parted() })), Some((_, Op::Reclone { .. }))));
     b.step(Input::Exited { reason: "stopped".to_owned() });
     set_members(&mut state, &[C]);
-    b.step(Input::State(Arc::new(state.clone())));
+    let noted = b.step(Input::State(Arc::new(state.clone())));
+    b.sync(&noted);
     let report = b.member.report(super::support::at(b.now));
     assert_eq!((report.sync_version, report.acknowledges), (state.sync.version, false), "else its account stays locked");
 }
