@@ -228,6 +228,7 @@ impl Runtime {
             self.shared.probe_now.notify_waiters();
         }
         self.shared.shut_out.store(self.member.shut_out(now), Ordering::Relaxed);
+        self.shared.wrote_last.store(self.member.record().wrote_last, Ordering::Relaxed);
         self.shared.aid.send_replace(self.member.aid());
         self.route(now);
         if let Some(outside) = &self.outside {

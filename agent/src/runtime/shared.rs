@@ -32,6 +32,8 @@ pub(crate) struct Shared {
     /// As a number (see [`regent_api::ServerFacts`]); 0 while it is not known.
     pub(crate) server_version: AtomicU32,
     pub(crate) serving: AtomicBool,
+    /// See [`regent_core::member::Record::wrote_last`].
+    pub(crate) wrote_last: AtomicBool,
     /// See [`regent_core::member::Member::shut_out`].
     pub(crate) shut_out: AtomicUsize,
     /// Whether the data volume answered the last probe in time.

@@ -206,6 +206,7 @@ fn share(config: &Config, place: &Place, in_pod: Option<&InPod>, events: mpsc::S
         server_up: AtomicBool::new(false),
         server_version: AtomicU32::new(0),
         serving: AtomicBool::new(false),
+        wrote_last: AtomicBool::new(false),
         shut_out: AtomicUsize::new(0),
         disk_answers: AtomicBool::new(true),
         volume: watch::Sender::default(),

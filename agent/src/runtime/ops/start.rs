@@ -1,5 +1,6 @@
 //! The server's start, until it answers and holds this cluster's data.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use regent_core::member::{Aid, Input, OpOutcome};
@@ -114,7 +115,9 @@ impl Operator {
         let state = self.state.borrow().clone();
         let serving = |primary: &&Primary| primary.member != self.shared.me && primary.phase == Phase::Serving;
         let primary = state.primary.as_ref().filter(serving)?.member;
-        if self.engine.kind() == EngineKind::Postgres || state.sync.mode == SyncMode::Async {
+        // A replica has made nothing, and does not wait for a primary that may be dead.
+        let wrote_last = self.shared.wrote_last.load(Ordering::Relaxed);
+        if !wrote_last || self.engine.kind() == EngineKind::Postgres || state.sync.mode == SyncMode::Async {
             return None;
         }
         let until = Instant::now() + SUCCESSOR_TELLS;
