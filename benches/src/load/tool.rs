@@ -16,6 +16,8 @@ use crate::footprint::cpu_time;
 const FILL: u32 = 1800;
 /// More than its own time no run takes, seconds.
 const GRACE: u32 = 60;
+/// More clients than this would leave no time to the agents, which share this program's session and so its turn on the processors.
+const CROWD: u32 = 100;
 
 /// What the clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -119,6 +121,7 @@ impl Tool {
             command.args([&format!("--time={seconds}"), "run"]);
             command
         };
+        let command = if clients > CROWD { apart(&command) } else { command };
         let cost = || side.proxy.as_ref().map(|proxy| cpu_time(proxy.pid, proxy.threads)).transpose();
         let before = cost()?;
         let text = finish(command).await?;
@@ -152,6 +155,14 @@ impl Tool {
         }
         command
     }
+}
+
+/// The same in a session of its own.
+fn apart(command: &Command) -> Command {
+    let mut apart = Command::new("setsid");
+    apart.arg(command.get_program()).args(command.get_args());
+    apart.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    apart
 }
 
 /// Runs a program to its end; what it has printed.
