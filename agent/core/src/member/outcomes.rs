@@ -236,6 +236,8 @@ impl Member {
                 if let OpOutcome::Failed { reason, .. } = outcome {
                     self.reclone.failed = reason;
                 }
+                // It has left the sync set for this copy: the start before the next attempt must not bring it back with its wrong rows.
+                self.reclone.may_wait &= !self.reclone.for_rows;
                 self.reclone.failures += 1;
                 self.reclone.not_before = Some(now.plus(back_off(self.reclone.failures)));
             }

@@ -16,6 +16,8 @@ pub(crate) struct Reclone {
     pub(crate) differs: Option<(Epoch, String)>,
     /// Only some rows are wrong: while its acknowledgements count, it answers a freeze as any other.
     pub(crate) may_wait: bool,
+    /// It is wanted for rows that differ: no start mends those.
+    pub(crate) for_rows: bool,
     /// See `Report::discards`.
     pub(crate) discards: Option<u64>,
     /// Whether the history has parted from the primary's, rather than the data being of no use.
@@ -46,7 +48,7 @@ impl Member {
     /// Whether what may wait is still so is found again.
     pub(super) fn forget_what_may_wait(&mut self) {
         if self.reclone.may_wait && !self.reclone.parted {
-            (self.reclone.wanted, self.reclone.may_wait) = (None, false);
+            (self.reclone.wanted, self.reclone.may_wait, self.reclone.for_rows) = (None, false, false);
         }
     }
 
@@ -66,6 +68,7 @@ impl Member {
         let Some((of, table)) = self.reclone.differs.take() else { return };
         if matches!(self.goal, Goal::Follow { epoch, .. } if epoch == of) {
             self.wants_copy(&format!("{table} differs from the primary's"), true);
+            self.reclone.for_rows = true;
         }
     }
 

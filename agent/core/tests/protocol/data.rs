@@ -340,3 +340,20 @@ fn a_member_that_is_being_rewound_tells_that_it_knows_the_newest_sync_set_and_ac
     let report = b.member.report(super::support::at(b.now));
     assert_eq!((report.sync_version, report.acknowledges), (state.sync.version, false), "else its account stays locked");
 }
+
+#[test]
+fn a_copy_for_wrong_rows_that_was_refused_is_still_wanted_after_the_start_between_two_attempts() {
+    let mut state = serving();
+    set_members(&mut state, &[C]);
+    let mut b = Machine::start(Record { has_data: true, ..Record::default() }, &state);
+    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("it follows");
+    b.step(Input::Differs { table: "t".to_owned() });
+    let (id, copy) = op(&b.step(Input::OpDone { id, outcome: OpOutcome::Done })).expect("it is copied");
+    assert!(matches!(copy, Op::Reclone { .. }), "{copy:?}");
+    b.step(Input::Exited { reason: "stopped".to_owned() });
+    let outcome = OpOutcome::Failed { reason: "not let in yet".to_owned(), refused: true, diverged: false, unknown: false };
+    let (id, start) = op(&b.step(Input::OpDone { id, outcome })).expect("it starts meanwhile");
+    assert_eq!(start, Op::Start);
+    b.step(Input::OpDone { id, outcome: held(9) });
+    assert!(b.member.report(super::support::at(b.now)).wants_reclone);
+}
