@@ -106,7 +106,7 @@ fuzz: MINUTES = 60
 fuzz: ## give everything that reads foreign bytes what nobody would write, for MINUTES=60 (no servers, one processor)
 	@REGENT_FUZZ_SECONDS=$$(( $(MINUTES) * 60 / $$(grep -c '^    Target {' chaos/fuzz/src/lib.rs) )) cargo test --workspace --locked --test mutated -- --nocapture
 
-versions: build ## play every fault on every version of the servers of ENGINES that can be had here, and print a table (an hour an engine)
+versions: build ## play every fault on every version of the servers of ENGINES that can be had here, and print a table (five minutes a version)
 	@chaos/versions.sh $(ENGINES)
 
 kube-up: ## start a real Kubernetes of LEVEL on this machine (some minutes of building the first time)
