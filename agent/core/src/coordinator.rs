@@ -15,6 +15,7 @@ mod events;
 mod forced;
 mod freeze;
 mod housekeeping;
+mod insist;
 mod mixed;
 mod outside;
 mod reasons;
@@ -52,6 +53,7 @@ pub struct Coordinator {
     pub(crate) held: Option<(Clocks, Position)>,
     pub(crate) reads: BTreeMap<u64, PendingRead>,
     pub(crate) next: u64,
+    pub(crate) unsettled: BTreeMap<u64, insist::Unsettled>,
     pub(crate) replacement: Option<Replacement>,
     pub(crate) renewed: Option<(Epoch, Clocks)>,
     /// How fast the primary's history grows, per second: bounds what is lost where commits wait for nobody.
@@ -101,6 +103,7 @@ impl Coordinator {
             held: None,
             reads: BTreeMap::new(),
             next: 0,
+            unsettled: BTreeMap::new(),
             replacement: None,
             renewed: None,
             growth: 0.0,
@@ -138,6 +141,7 @@ impl Coordinator {
             Input::Answered { from, ballot, answer } => self.answered(now, from, ballot, answer),
             Input::Proposed { id, applied } => self.proposed(now, id, applied),
         }
+        self.propose_again(now);
         self.decide(now);
         self.out.drain(..).collect()
     }

@@ -7,7 +7,7 @@ use super::{Coordinator, Output};
 use crate::ids::{Epoch, MemberId, Nonce};
 use crate::message::Order;
 use crate::position::Position;
-use crate::state::{Applied, AppointReason, Appointment, Command, SyncMode};
+use crate::state::{Applied, AppointReason, Appointment, Command, Rejection, SyncMode};
 use crate::time::Clocks;
 
 // === impl Replacement ===
@@ -83,7 +83,7 @@ impl Coordinator {
             life: answer.map_or(report.life, |answered| answered.answer.life),
         };
         let epoch = replacement.epoch;
-        let id = self.propose(Command::Appoint(appointment));
+        let id = self.insist(Command::Appoint(appointment));
         if let Some(replacement) = self.replacement.as_mut() {
             replacement.stage = Stage::Appointing { id, member };
         }
@@ -91,12 +91,14 @@ impl Coordinator {
     }
 
     pub(super) fn proposed(&mut self, now: Clocks, id: u64, applied: Option<Applied>) {
+        self.settle(now, id, applied.is_some());
         let Some(replacement) = self.replacement.as_mut() else { return };
         if !matches!(replacement.stage, Stage::Appointing { id: of, .. } if of == id) {
             return;
         }
         match applied {
-            Some(Applied::Changed | Applied::Unchanged) => {} // The state brings the news.
+            // The state brings the news: also where the epoch has passed, maybe by an earlier copy of this very proposal.
+            Some(Applied::Changed | Applied::Unchanged | Applied::Rejected(Rejection::StaleEpoch { .. })) => {}
             Some(Applied::Rejected(rejection)) => {
                 // Something changed under the evidence: gather it again, under a newer ballot.
                 self.log(format!("the appointment was refused: {rejection}"));
@@ -109,8 +111,8 @@ impl Coordinator {
                     replacement.asked.clear();
                 }
             }
-            // Unknown: neither thaw nor grant. A commit shows in the state; a lost leadership ends this coordinator.
-            None => self.log(format!("the outcome of proposal {id} is not known yet ({})", now.boot.as_millis())),
+            // Unknown: neither thaw nor grant, until a commit shows in the state or a lost leadership ends this coordinator.
+            None => self.log(format!("the outcome of proposal {id} is not known yet: it is made again")),
         }
     }
 

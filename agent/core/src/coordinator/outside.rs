@@ -252,7 +252,7 @@ impl Coordinator {
         "the cluster that follows this one takes over".clone_into(&mut self.status);
         if !is_agreed && !proposed {
             let reason = format!("the cluster {heir} takes over");
-            self.propose(Command::Vacate { member: former, epoch, reason, position: Some(held.clone()) });
+            self.insist(Command::Vacate { member: former, epoch, reason, position: Some(held.clone()) });
             if let Some(replacement) = self.replacement.as_mut() {
                 replacement.end_proposed = true;
             }
@@ -260,7 +260,7 @@ impl Coordinator {
         if is_held && is_agreed {
             let at_ms = self.wall_ms;
             self.log(format!("handing {epoch} over to the cluster {heir}, at {held}"));
-            let id = self.propose(Command::HandOver { epoch, to: HandedOver { heir, held }, at_ms, phases_ms });
+            let id = self.insist(Command::HandOver { epoch, to: HandedOver { heir, held }, at_ms, phases_ms });
             if let Some(replacement) = self.replacement.as_mut() {
                 replacement.stage = Stage::Appointing { id, member: MemberId::OUTSIDE };
             }

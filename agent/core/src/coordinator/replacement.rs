@@ -227,7 +227,7 @@ impl Coordinator {
         if let Some(request) = &self.state.switchover {
             let id = request.id;
             self.switchover_done = Some(id);
-            self.propose(Command::EndSwitchover { id, why: why.to_owned(), at_ms: self.wall_ms });
+            self.insist(Command::EndSwitchover { id, why: why.to_owned(), at_ms: self.wall_ms });
         }
     }
 

@@ -118,6 +118,21 @@ const ROWS: &[Row] = &[
         },
         then: |output| freeze(output).is_some_and(|ballot| ballot > replacing().1),
     },
+    Row {
+        what: "an appointment without an outcome is proposed again: this member may stay the leader",
+        given: || {
+            let (mut coordinator, ballot) = replacing();
+            let outputs = coordinator.step(at(3), answered(C, ballot));
+            let proposed = |output: &Output| if let Output::Propose { id, .. } = output { Some(*id) } else { None };
+            let id = outputs.iter().find_map(proposed).expect("an appointment");
+            coordinator.step(at(4), Input::Proposed { id, applied: None });
+            (coordinator, 100, Input::Tick { wall_ms: 0 })
+        },
+        then: |output| {
+            let Output::Propose { proposal, .. } = output else { return false };
+            matches!(&**proposal, Command::Appoint(appointment) if appointment.member == B)
+        },
+    },
 ];
 
 #[test]

@@ -25,6 +25,13 @@ impl World {
             Output::Send { to, order } => self.send_order(node, incarnation, term, node_of(to), order),
             Output::Propose { id, proposal } => {
                 self.log(node, "propose", || proposal.to_string());
+                // A leader that a majority has not answered for a moment takes nothing, and may stay the leader.
+                if !self.calm && self.random.chance(3) {
+                    self.after(1, move |world| {
+                        world.coordinator_in(node, incarnation, term, Input::Proposed { id, applied: None })
+                    });
+                    return;
+                }
                 let told = Rc::new(Cell::new(false));
                 let tell = Rc::clone(&told);
                 let reply = move |world: &mut World, applied: Applied| {
