@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use regent_core::member::{Input, Op, OpOutcome, Output, Record};
+use regent_core::member::{Input, Op, OpOutcome, Output, ProbeKind, Record};
 use regent_core::message::{Answer, Order, RenewReply};
 use regent_core::state::{Applied, Command};
 use regent_core::{EngineKind, Epoch, Nonce};
@@ -170,6 +171,19 @@ fn a_primary_that_has_ended_starts_after_its_successor_unless_that_one_needs_it(
         let later = b.step(Input::Tick);
         assert_eq!(matches!(op(&later), Some((_, Op::Start))), waits, "{others:?}: {later:?}");
     }
+}
+
+#[test]
+fn a_primary_that_its_own_agent_has_killed_starts_after_its_successor_too() {
+    let mut b = promoted();
+    let mut state = serving();
+    state.sync.members = [A, C].into();
+    b.step(Input::State(Arc::new(state)));
+    let hangs = Input::Probed { kind: ProbeKind::Kept, took: Duration::from_secs(60), error: Some("timeout".to_owned()) };
+    let killed = b.step(hangs);
+    assert!(killed.iter().any(|output| matches!(output, Output::Kill { .. })), "{killed:?}");
+    let ended = b.step(Input::Exited { reason: "killed".to_owned() });
+    assert!(op(&ended).is_none(), "{ended:?}");
 }
 
 #[test]
