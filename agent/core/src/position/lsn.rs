@@ -61,6 +61,13 @@ impl WalPosition {
         }
     }
 
+    /// Whether `other` lies on a timeline that this history has left, and not on this history: however far this one goes on, it never
+    /// contains it.
+    #[must_use]
+    pub fn has_parted_from(&self, other: &Self) -> bool {
+        other.timeline < self.timeline && !self.contains(other)
+    }
+
     /// Whether one of the two continues the other, so that the distance between them has a meaning.
     #[must_use]
     pub fn same_history(&self, other: &Self) -> bool {
@@ -100,6 +107,14 @@ mod tests {
         assert!(new.contains(&at(1, 30, &[])));
         assert!(!new.contains(&at(1, 31, &[])), "written after the fork, on the abandoned side");
         assert!(!at(1, 90, &[]).contains(&new));
+    }
+
+    #[test]
+    fn what_was_written_beyond_a_fork_has_parted_and_what_may_be_newer_has_not() {
+        let new = at(3, 50, &[(1, 30)]);
+        assert!(new.has_parted_from(&at(1, 31, &[])) && new.has_parted_from(&at(2, 40, &[(1, 30)])));
+        assert!(!new.has_parted_from(&at(1, 30, &[])));
+        assert!(!new.has_parted_from(&at(3, 51, &[(1, 30)])) && !new.has_parted_from(&at(4, 60, &[(1, 30), (3, 55)])));
     }
 
     #[test]

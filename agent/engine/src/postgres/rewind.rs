@@ -11,12 +11,13 @@
 use std::time::Duration;
 
 use regent_supervisor::protocol::{Ask, FileContent, Job, Tool};
+use tokio::time::{Instant, sleep};
 
 use super::copy_watch::{Reads, watch};
 use super::directory::{WATCHED, ask, locked_out, run_tool, stop_cleanly};
 use super::inquiry::Verdict;
 use super::pending::opened;
-use super::session::{Call, Target};
+use super::session::{Call, Lease, Target};
 use super::{Postgres, settings};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
@@ -28,6 +29,9 @@ const DOING: &str = "rewind";
 
 /// The primary answers within this.
 const CONNECT: Duration = Duration::from_secs(10);
+
+/// So long a member that is locked out knocks.
+const LET_IN: Duration = Duration::from_secs(2);
 
 /// Whether pg_rewind finds the primary's timeline. Before PostgreSQL 16 it reads only the last checkpoint's, and takes that of a new
 /// primary for the old one until its first checkpoint has ended.
@@ -44,6 +48,17 @@ fn history_of(timeline: u32) -> String {
 /// For what takes no time.
 const SHORT: Duration = Duration::from_secs(30);
 
+/// A member that has left the sync set is let in again with its next report or the one after: the server is not started for that time.
+async fn let_in(primary: &Target) -> Result<Lease<'_>, EngineError> {
+    let until = Instant::now() + LET_IN;
+    loop {
+        match primary.connect(Call::new(DOING, CONNECT)).await.map_err(locked_out) {
+            Err(error) if error.fault == Fault::Refused && Instant::now() < until => sleep(LET_IN / 20).await,
+            session => return session,
+        }
+    }
+}
+
 // === impl Postgres ===
 
 impl Postgres {
@@ -55,7 +70,7 @@ impl Postgres {
         }
         // Nothing was changed yet: it is asked again.
         let away = |error: EngineError| EngineError::new(DOING, Fault::Refused, locked_out(error).detail);
-        let mut session = primary.connect(Call::new(DOING, CONNECT)).await.map_err(away)?;
+        let mut session = let_in(&primary).await.map_err(away)?;
         let row = session.row(CHECKPOINTED).await.map_err(away)?;
         if !row.flag("checkpointed") {
             return Err(EngineError::new(DOING, Fault::Refused, "the primary has not ended its first checkpoint yet"));
@@ -76,7 +91,7 @@ impl Postgres {
 
     async fn change(&self, host: &dyn Host, donor: &Donor, account: &str) -> Result<(), EngineError> {
         let source = Target::to_member(&self.config, Some(donor.member), &donor.host, donor.port);
-        // It reads all that was written since the histories parted, and flushes the whole directory.
+        // It reads all that was written since the histories parted.
         watch(host, &source, Reads::Rewind, self.run_pg_rewind(host, donor, account)).await?;
         host.progress(0.9, "receiving what the primary wrote meanwhile");
         let started = self.become_consistent(host, donor).await;
@@ -93,7 +108,8 @@ impl Postgres {
         let source = format!("{} dbname=postgres", self.donor_conninfo(donor, account));
         let mut args = vec!["-D".to_owned(), self.config.data_dir.display().to_string(), format!("--source-server={source}")];
         // Our own stop was clean; single-user mode would know none of our settings.
-        args.extend(["--no-ensure-shutdown", "--progress"].map(str::to_owned));
+        // The start that follows syncs every file, on whatever volume, and the data count only after that.
+        args.extend(["--no-ensure-shutdown", "--no-sync", "--progress"].map(str::to_owned));
         let env = [("PGPASSFILE", secret.display().to_string()), ("LC_ALL", "C".to_owned())];
         let env = env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         let mut secrets =

@@ -144,7 +144,13 @@ impl Operator {
                 if held.contains(&mine) {
                     return Ok(held);
                 }
+                // A fork is no matter of the report's age.
+                let forked =
+                    matches!((&held, &mine), (Position::Postgres(held), Position::Postgres(mine)) if held.has_parted_from(mine));
                 newest = Some(held);
+                if forked {
+                    break;
+                }
             }
             if Instant::now() > until {
                 break;
