@@ -14,6 +14,9 @@ use crate::time::Clocks;
 
 /// A replica that has come no closer for so long counts, however far it is behind.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// The same for one that holds everything, and whose applier comes no closer: no commit waits for that, and a second copy is worth more
+/// than a quick failover.
+const PATIENCE_WITH_APPLIER: Duration = Duration::from_secs(3);
 /// A failover to a replica may wait so long for its applier.
 const APPLY_MAX_MS: u64 = 1000;
 /// Between two marks.
@@ -69,11 +72,14 @@ impl Backlog {
 
     /// Looks at a replica that streams, by its newest report.
     pub(super) fn look(&mut self, now: Clocks, member: MemberId, report: Option<&PeerSummary>) {
-        if self.reported(report) == Progress::Applied {
+        let reported = self.reported(report);
+        if reported == Progress::Applied {
             self.behind.remove(&member);
             return;
         }
-        let least = self.distance(report);
+        let (lacks, lag) = self.distance(report);
+        // What it lacks of the last moments is a matter of when it was asked.
+        let least = (if reported == Progress::Received { 0 } else { lacks }, lag);
         let start = Behind { closer: now, streamed: now, least };
         let behind = self.behind.entry(member).or_insert(start);
         if now.at_least_since(behind.streamed) >= PATIENCE {
@@ -88,8 +94,10 @@ impl Backlog {
 
     /// How far a replica that streams is, or counts as.
     pub(super) fn progress(&self, now: Clocks, member: MemberId, report: Option<&PeerSummary>) -> Progress {
-        let hopeless = self.behind.get(&member).is_some_and(|behind| now.at_least_since(behind.closer) >= PATIENCE);
-        if hopeless { Progress::Applied } else { self.reported(report) }
+        let reported = self.reported(report);
+        let patience = if reported == Progress::Received { PATIENCE_WITH_APPLIER } else { PATIENCE };
+        let hopeless = self.behind.get(&member).is_some_and(|behind| now.at_least_since(behind.closer) >= patience);
+        if hopeless { Progress::Applied } else { reported }
     }
 
     fn reported(&self, report: Option<&PeerSummary>) -> Progress {
@@ -181,6 +189,21 @@ mod tests {
         assert_eq!(stream(&mut backlog, 10..11, |second| 50 * second), Progress::Applied);
         assert_eq!(stream(&mut backlog, 15..16, |second| 50 * second), Progress::Applied, "a short break is no new start");
         assert_eq!(stream(&mut backlog, 40..41, |second| 50 * second), Progress::Behind, "a long one is");
+    }
+
+    #[test]
+    fn one_that_holds_everything_is_waited_for_only_while_its_applier_comes_closer() {
+        let progress = |lag_ms: fn(u64) -> u64| {
+            let mut backlog = Backlog::default();
+            [0, 1, 2, 3].map(|second| {
+                backlog.mark(at(second * 1000), &position(100 * second + 110), WINDOW);
+                let report = report(100 * second + 110, lag_ms(second));
+                backlog.look(at(second * 1000), B, Some(&report));
+                backlog.progress(at(second * 1000), B, Some(&report))
+            })
+        };
+        assert_eq!(progress(|second| 9000 - second), [Progress::Received; 4]);
+        assert_eq!(progress(|second| 9000 + second)[2..], [Progress::Received, Progress::Applied]);
     }
 
     #[test]
