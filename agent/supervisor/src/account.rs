@@ -1,6 +1,7 @@
 //! Who the server runs as, looked up in the server's own root directory.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use rustix::fs::{Gid, Uid};
@@ -34,6 +35,11 @@ impl Account {
             return Err(Error::Options(format!("only root can run the server as another user ('{user}'): leave --user out")));
         }
         Ok(Some(account))
+    }
+
+    /// Whose a file is.
+    pub(crate) fn owning(file: &fs::Metadata) -> Self {
+        Self { uid: file.uid(), gid: file.gid(), groups: Vec::new() }
     }
 
     /// The agent's account, on this machine; `None` where it is the supervisor's own user.

@@ -15,7 +15,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use crate::account::Account;
@@ -54,7 +54,7 @@ pub fn mend(data_dir: &Path) -> Result<usize, Error> {
     let mut mended = known.len() - kept.len();
     if kept != listed {
         let folder = fs::metadata(data_dir).map_err(Error::path("look at", data_dir))?;
-        let owner = Account { uid: folder.uid(), gid: folder.gid(), groups: Vec::new() };
+        let owner = Account::owning(&folder);
         write_durably(&index, &kept.iter().map(|name| format!("{name}\n")).collect::<String>(), Some(&owner))?;
     }
     // Empty: the power failed before it was written.

@@ -43,7 +43,7 @@ const MOST: u32 = 100_000;
 /// There are too many of them, or a file cannot be written or synced.
 pub fn pass(folder: &Path, next: u32, archive: bool) -> Result<usize, Error> {
     let owner = fs::metadata(folder).map_err(Error::path("look at", folder))?;
-    let owner = Account { uid: owner.uid(), gid: owner.gid(), groups: Vec::new() };
+    let owner = Account::owning(&owner);
     // Not by the segments: a promotion makes the first one before the history file, and may have ended in between.
     let newest = wal::histories(folder)?.last().copied().unwrap_or(1);
     if next.saturating_sub(newest) > MOST {
@@ -132,7 +132,7 @@ pub(crate) fn unlink_placeholders(folder: &Path) -> Result<(), Error> {
         let path = path_of(folder, timeline);
         let file = fs::symlink_metadata(&path).map_err(Error::path("look at", &path))?;
         if file.nlink() > 1 && is_placeholder(&path)? {
-            write_durably(&path, &placeholder(), Some(&Account { uid: file.uid(), gid: file.gid(), groups: Vec::new() }))?;
+            write_durably(&path, &placeholder(), Some(&Account::owning(&file)))?;
         }
     }
     Ok(())

@@ -2,7 +2,6 @@
 //! failover was forced) would stay without a trace. So only rows of InnoDB go, and only when it has said that its last commit lies before.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use super::{Event, Meaning, Surplus, newest, number, read};
@@ -60,7 +59,7 @@ pub fn cut_prepared(data_dir: &Path, replaced: &Replaced) -> Result<Option<u64>,
 pub fn note_start(data_dir: &Path) -> Result<(), Error> {
     let Some(name) = newest(data_dir)? else { return Ok(()) };
     let folder = fs::metadata(data_dir).map_err(Error::path("look at", data_dir))?;
-    write_durably(&data_dir.join(STARTED_ON), &name, Some(&Account { uid: folder.uid(), gid: folder.gid(), groups: Vec::new() }))
+    write_durably(&data_dir.join(STARTED_ON), &name, Some(&Account::owning(&folder)))
 }
 
 // === impl Reader ===

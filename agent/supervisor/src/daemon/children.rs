@@ -210,7 +210,12 @@ impl Daemon {
     /// Takes the ended children, and concludes.
     pub(super) fn watch_children(&mut self) {
         let is_empty = loop {
-            match self.switch.reap() {
+            let reaped = self.switch.reap();
+            // Before anything is cleared away: with many sessions that takes longer than a failover.
+            if !matches!(reaped, Reaped::Empty) {
+                self.tell_of_end();
+            }
+            match reaped {
                 Reaped::Child(pid, status) => self.note_end(pid, status),
                 Reaped::Alive => break false,
                 Reaped::Empty => break true,
@@ -230,9 +235,6 @@ impl Daemon {
             } else if !is_empty && (server.kill || is_over) {
                 self.switch.kill_pass();
             }
-        }
-        if !is_empty {
-            self.tell_of_end();
         }
         self.watch_job(is_empty);
         if self.is_quiet() {
