@@ -5,6 +5,7 @@ mod membership;
 pub mod options;
 pub(crate) mod propose;
 mod pulse;
+mod rhythm;
 mod tidy;
 mod transfer;
 pub mod view;
@@ -31,7 +32,7 @@ use tokio::task::JoinSet;
 use crate::identity::{Identity, IdentityError, RaftDir};
 use crate::peer::network::Factory;
 use crate::peer::server::Server;
-use crate::peer::{Book, Budgets, CallError, Donation, Peers};
+use crate::peer::{Book, Budgets, CallError, Donation, Peers, keep_warm};
 use crate::raft::{Metrics, Raft, Types};
 use crate::store::disk::Disk;
 use crate::store::{Agreed, LogStore, Machine};
@@ -203,12 +204,10 @@ impl Consensus {
         };
         let mut tasks = JoinSet::new();
         tasks.spawn(watcher.run());
-        let (heartbeat, quiet) = (timings.heartbeat_ms, timings.election_min_ms);
-        let [heartbeat, quiet] = [heartbeat, quiet].map(Duration::from_millis);
-        tasks.spawn(Pulse { raft: raft.clone(), heartbeat, quiet, heard }.run());
+        let (rhythm, quiet) = (rhythm::Rhythm::new(timings), Duration::from_millis(timings.election_min_ms));
+        tasks.spawn(Pulse { raft: raft.clone(), rhythm, quiet, heard }.run());
         tasks.spawn(Arc::new(server).run(listener));
-        let warm = Arc::clone(&peers);
-        tasks.spawn(async move { warm.keep_warm(election_max.max(Duration::from_millis(100))).await });
+        tasks.spawn(keep_warm(Arc::clone(&peers), leadership.clone(), election_max.max(Duration::from_millis(100))));
         let inner = Inner {
             id,
             identity,

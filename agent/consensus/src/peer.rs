@@ -6,7 +6,7 @@
 //!   agent ───────► Control link ┘
 //! ```
 //!
-//! Each class has connections of its own, dialled in advance, so that a heartbeat or a vote never waits behind an append, a
+//! Each class has connections of its own, dialled in advance, so that a heartbeat or an order never waits behind an append, a
 //! snapshot or a TLS handshake. A connection carries one exchange at a time; one that fails or times out is dropped and
 //! another is dialled: no state outlives its connection.
 
@@ -20,6 +20,7 @@ pub(crate) mod network;
 mod peers;
 pub(crate) mod server;
 mod socket;
+mod warm;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -32,6 +33,7 @@ pub(crate) use budget::Budgets;
 pub use donation::Donation;
 pub use error::CallError;
 pub(crate) use peers::Peers;
+pub(crate) use warm::keep_warm;
 
 /// What an agent does with the calls of others.
 #[async_trait]
@@ -52,11 +54,11 @@ pub trait PeerHandler: Send + Sync + 'static {
 /// Which connections a message takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Class {
-    /// Heartbeats, votes, transfers of leadership.
+    /// A leader's heartbeats, and its word that it hands the leadership on.
     Pulse,
     /// Log entries and snapshots.
     Append,
-    /// Calls between agents.
+    /// Calls between agents, and votes.
     Control,
 }
 

@@ -323,21 +323,24 @@ fn read(source: &Source) -> Result<(PeerName, Configs), TlsError> {
     let verifier = || WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
     let listener = |verifier: ClientCertVerifierBuilder| {
         let verifier = verifier.build().map_err(|error| refused(ca, error.to_string()))?;
-        let config = ServerConfig::builder_with_provider(Arc::clone(&provider))
+        let mut config = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| refused(cert, error.to_string()))?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), private.clone_key())
             .map_err(|error| refused(cert, error.to_string()))?;
+        // Each session that could be resumed holds a caller's certificates: a third of a MB, to save a millisecond now and then.
+        (config.session_storage, config.send_tls13_tickets) = (Arc::new(rustls::server::NoServerSessionStorage {}), 0);
         Ok::<_, TlsError>(Arc::new(config))
     };
     let (server, api) = (listener(verifier())?, listener(verifier().allow_unauthenticated())?);
-    let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
+    let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|error| refused(cert, error.to_string()))?
         .with_root_certificates(Arc::clone(&roots))
         .with_client_auth_cert(chain, private)
         .map_err(|error| refused(cert, error.to_string()))?;
+    client.resumption = rustls::client::Resumption::disabled();
     let mut stranger = client.clone();
     stranger.dangerous().set_certificate_verifier(Arc::new(SignedBy::new(roots, &provider, names_member)));
     let anchors = anchors.into();

@@ -43,7 +43,7 @@ pub struct Options {
 /// Timings of Raft, milliseconds. A change needs a restart of the agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timings {
-    /// Between two heartbeats of a leader.
+    /// Between two heartbeats of a leader while somebody does not answer, or its machine is busy. Twice this is the time for an answer.
     pub heartbeat_ms: u64,
     /// Shortest election time-out.
     pub election_min_ms: u64,
@@ -82,7 +82,8 @@ impl Timings {
     pub(crate) fn config(self, cluster: &str) -> Config {
         Config {
             cluster_name: cluster.to_owned(),
-            heartbeat_interval: self.heartbeat_ms,
+            // Only the deadline of a heartbeat: `Pulse` sends them. An answer that is later renews no lease, and costs the connection.
+            heartbeat_interval: 2 * self.heartbeat_ms,
             election_timeout_min: self.election_min_ms,
             election_timeout_max: self.election_max_ms,
             // No suppression: each heartbeat confirms the quorum.

@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use regent_core::MemberId;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 
@@ -38,6 +38,8 @@ pub(crate) struct Link {
     dead_after: Duration,
     idle: Mutex<Vec<Connection>>,
     slots: Semaphore,
+    /// Told of the end of each connection.
+    ended: Arc<Notify>,
 }
 
 /// An answer, whatever it says.
@@ -54,14 +56,15 @@ enum Failed {
 // === impl Link ===
 
 impl Link {
-    pub(super) fn new(to: MemberId, class: Class, tls: Tls, book: Arc<Book>, dead_after: Duration) -> Self {
-        Self { to, class, tls, book, dead_after, idle: Mutex::default(), slots: Semaphore::new(PARALLEL) }
+    pub(super) fn new(to: MemberId, class: Class, tls: Tls, book: Arc<Book>, dead_after: Duration, ended: Arc<Notify>) -> Self {
+        Self { to, class, tls, book, dead_after, idle: Mutex::default(), slots: Semaphore::new(PARALLEL), ended }
     }
 
     /// Sends a body and waits for the answer, at most until `timeout` has passed.
     pub(crate) async fn exchange(&self, path: &str, body: Bytes, timeout: Duration) -> Result<Answer, CallError> {
         let deadline = Instant::now() + timeout;
         let sent = AtomicBool::new(false);
+        let had_kept = !self.idle().is_empty();
         let outcome = timeout_at(deadline, self.try_exchange(path, body, deadline, &sent)).await;
         match outcome {
             Ok(Ok(answer)) => Ok(answer),
@@ -71,8 +74,11 @@ impl Link {
                 Err(CallError::Broken { to: self.to, reason })
             }
             Err(_) => {
-                // The others go to the same place, and would cost the next exchange its time.
-                self.idle().clear();
+                // The others go to the same place, and would cost the next exchange its time. One that was dialled meanwhile is the only
+                // way over a link on which a handshake takes longer than an exchange may.
+                if had_kept {
+                    self.idle().clear();
+                }
                 if sent.load(Ordering::Relaxed) {
                     Err(CallError::Timeout { to: self.to, after: timeout })
                 } else {
@@ -88,11 +94,13 @@ impl Link {
         {
             let mut idle = self.idle();
             idle.retain(|connection| !connection.is_closed());
-            if !idle.is_empty() || self.slots.available_permits() < PARALLEL {
+            // Heartbeats that fail follow each other without a pause.
+            let in_use = self.class != Class::Pulse && self.slots.available_permits() < PARALLEL;
+            if !idle.is_empty() || in_use {
                 return Ok(());
             }
         }
-        let connection = tokio::time::timeout(timeout, self.dial()).await.map_err(|_| "timed out".to_owned())??;
+        let connection = tokio::time::timeout(timeout, Box::pin(self.dial())).await.map_err(|_| "timed out".to_owned())??;
         self.put_back(connection);
         Ok(())
     }
@@ -120,7 +128,8 @@ impl Link {
             let fresh = reused.is_none();
             let mut connection = match reused.take() {
                 Some(connection) => connection,
-                None => self.dial().await.map_err(Failed::NotSent)?,
+                // A handshake is large, and rare.
+                None => Box::pin(self.dial()).await.map_err(Failed::NotSent)?,
             };
             let left = deadline.saturating_duration_since(Instant::now());
             let request = self.request(Method::POST, path, body.clone(), left).map_err(Failed::NotSent)?;
@@ -192,10 +201,12 @@ impl Link {
         }
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
         // Ends with the sender, or when the connection breaks.
+        let ended = Arc::clone(&self.ended);
         tokio::spawn(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "Connection to a peer ended");
             }
+            ended.notify_one();
         });
         Ok(sender)
     }

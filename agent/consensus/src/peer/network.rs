@@ -113,11 +113,11 @@ impl RaftNetworkV2<Types> for Network {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.send(Class::Pulse, VOTE, &rpc, option.soft_ttl()).await?)
+        Ok(self.send(Class::Control, VOTE, &rpc, option.soft_ttl()).await?)
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.send(Class::Pulse, PRE_VOTE, &rpc, option.soft_ttl()).await?)
+        Ok(self.send(Class::Control, PRE_VOTE, &rpc, option.soft_ttl()).await?)
     }
 
     async fn full_snapshot(

@@ -1,38 +1,37 @@
-//! All peers of an agent, and the task that keeps connections to them.
+//! All peers of an agent.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest};
+use tokio::sync::Notify;
 
 use super::donation::Donation;
 use super::link::{Answer, Link};
 use super::{Book, CallError, Class};
 use crate::tls::Tls;
 
-/// Rounds that the keeper skips at most after failures.
-const SKIP_MAX: u32 = 8;
-
 /// All peers.
 pub(crate) struct Peers {
-    own: MemberId,
+    pub(super) own: MemberId,
     tls: Tls,
     book: Arc<Book>,
     dead_after: Duration,
     links: Mutex<BTreeMap<(MemberId, Class), Arc<Link>>>,
+    /// A connection has ended, or a member has another address.
+    pub(super) changed: Arc<Notify>,
 }
 
 // === impl Peers ===
 
 impl Peers {
     pub(crate) fn new(own: MemberId, tls: Tls, book: Arc<Book>, dead_after: Duration) -> Self {
-        Self { own, tls, book, dead_after, links: Mutex::default() }
+        Self { own, tls, book, dead_after, links: Mutex::default(), changed: Arc::default() }
     }
 
     /// Where members are.
@@ -46,13 +45,16 @@ impl Peers {
             for class in Class::ALL {
                 self.link(member, class).clear();
             }
+            self.changed.notify_one();
         }
     }
 
     /// The connections of a class to a peer.
     pub(crate) fn link(&self, to: MemberId, class: Class) -> Arc<Link> {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        let make = || Arc::new(Link::new(to, class, self.tls.clone(), Arc::clone(&self.book), self.dead_after));
+        let make = || {
+            Arc::new(Link::new(to, class, self.tls.clone(), Arc::clone(&self.book), self.dead_after, Arc::clone(&self.changed)))
+        };
         Arc::clone(links.entry((to, class)).or_insert_with(make))
     }
 
@@ -87,46 +89,6 @@ impl Peers {
             _ => String::new(),
         };
         Err(CallError::Refused { to: from, reason: format!("{status}: {words}") })
-    }
-
-    /// Keeps a connection of each class to each peer. A round each `period`, with that as its deadline; a link that fails is
-    /// left alone for 1, 2, 4 … rounds. Never ends.
-    pub(crate) async fn keep_warm(&self, period: Duration) {
-        let mut skip: BTreeMap<(MemberId, Class), (u32, u32)> = BTreeMap::new();
-        let mut ticks = tokio::time::interval(period);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            let due: Vec<_> = self
-                .book
-                .members()
-                .into_iter()
-                .filter(|member| *member != self.own)
-                .flat_map(|member| Class::ALL.map(|class| (member, class)))
-                .filter(|key| {
-                    let (left, _) = skip.entry(*key).or_default();
-                    let due = *left == 0;
-                    *left = left.saturating_sub(1);
-                    due
-                })
-                .collect();
-            let results = join_all(due.iter().map(|(member, class)| {
-                let link = self.link(*member, *class);
-                async move { link.warm(period).await }
-            }))
-            .await;
-            for (key, result) in due.into_iter().zip(results) {
-                let state = skip.entry(key).or_default();
-                match result {
-                    Ok(()) => *state = (0, 0),
-                    Err(reason) => {
-                        let next = (state.1 * 2).clamp(1, SKIP_MAX);
-                        *state = (next, next);
-                        tracing::debug!(to = %key.0, class = ?key.1, reason, "No connection in advance");
-                    }
-                }
-            }
-        }
     }
 }
 

@@ -144,9 +144,10 @@ impl Server {
         socket::tune(&stream, self.dead_after).map_err(|error| error.to_string())?;
         let socket = stream.as_fd().try_clone_to_owned().map_err(|error| error.to_string())?;
         let (edition, config) = self.tls.server_edition();
-        let handshake = tokio::time::timeout(HANDSHAKE_MAX, TlsAcceptor::from(config).accept(stream));
+        // In boxes: the task keeps no room for a handshake or a request while it waits for the next.
+        let handshake = tokio::time::timeout(HANDSHAKE_MAX, Box::pin(TlsAcceptor::from(config).accept(stream)));
         let stream = tokio::select! {
-            stream = handshake => stream.map_err(|_| "handshake timed out".to_owned())?.map_err(|error| format!("TLS: {error}"))?,
+            stream = handshake => Box::new(stream.map_err(|_| "handshake timed out".to_owned())?.map_err(|error| format!("TLS: {error}"))?),
             () = place.sent_away() => return Err("too many others of this address are unfinished".to_owned()),
         };
         let chain = stream.get_ref().1.peer_certificates();
@@ -164,7 +165,7 @@ impl Server {
         let this = Arc::clone(&caller);
         let service = service_fn(move |request| {
             let (server, caller) = (Arc::clone(&self), Arc::clone(&caller));
-            async move { Ok::<_, std::convert::Infallible>(server.answer(&caller, request).await) }
+            Box::pin(async move { Ok::<_, std::convert::Infallible>(server.answer(&caller, request).await) })
         });
         let served = http1::Builder::new()
             .timer(TokioTimer::new())

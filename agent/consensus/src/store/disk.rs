@@ -23,8 +23,8 @@ const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 /// Writes that may wait for the disk; the next caller waits.
 const WAITING_MAX: usize = 256;
 
-/// Pages that redb keeps in memory, bytes; its default is 1 GiB.
-const CACHE: usize = 4 << 20;
+/// Pages that redb keeps in memory, bytes; its default is 1 GiB. The file is read at the start only, and a write needs a few pages.
+const CACHE: usize = 128 << 10;
 
 /// How long a change that nobody waits for may wait for another one to share its fsync.
 const LAZY: Duration = Duration::from_millis(20);

@@ -63,6 +63,8 @@ impl PeerHandler for Echo {
 pub struct Cable {
     address: SocketAddr,
     whole: watch::Sender<bool>,
+    /// One way.
+    delay: watch::Sender<Duration>,
 }
 
 impl Cable {
@@ -70,19 +72,23 @@ impl Cable {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
         let (whole, state) = watch::channel(true);
+        let (delay, slow) = watch::channel(Duration::ZERO);
         tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
-                let mut state = state.clone();
+                let (mut state, slow) = (state.clone(), slow.clone());
                 tokio::spawn(async move {
                     // Cut, nothing is forwarded and nothing is closed, as in a partition.
                     is(&mut state, true).await;
+                    // TCP's own way there and back.
+                    travel(&slow).await;
+                    travel(&slow).await;
                     let Ok(far) = TcpStream::connect(to).await else { return };
                     near.set_nodelay(true).unwrap();
                     far.set_nodelay(true).unwrap();
                     let ((from_near, to_near), (from_far, to_far)) = (near.into_split(), far.into_split());
                     tokio::select! {
-                        () = forward(from_near, to_far, state.clone()) => {}
-                        () = forward(from_far, to_near, state.clone()) => {}
+                        () = forward(from_near, to_far, state.clone(), &slow) => {}
+                        () = forward(from_far, to_near, state.clone(), &slow) => {}
                         () = is(&mut state, false) => {}
                     }
                     // Mended, the old connection is closed.
@@ -92,16 +98,17 @@ impl Cable {
                 });
             }
         });
-        Self { address, whole }
+        Self { address, whole, delay }
     }
 }
 
 /// Ends when one side has closed, or the cable is cut. Every piece is written while the state is held: when
 /// [`Cluster::isolate`] has returned, nothing passes any more. (A select beside a copy lets what is there already pass.)
-async fn forward(mut from: OwnedReadHalf, to: OwnedWriteHalf, state: watch::Receiver<bool>) {
+async fn forward(mut from: OwnedReadHalf, to: OwnedWriteHalf, state: watch::Receiver<bool>, slow: &watch::Receiver<Duration>) {
     let mut buffer = vec![0; 1 << 16];
     loop {
         let Ok(size @ 1..) = from.read(&mut buffer).await else { return };
+        travel(slow).await;
         let mut rest = &buffer[..size];
         while !rest.is_empty() {
             let Ok(()) = to.writable().await else { return };
@@ -115,6 +122,13 @@ async fn forward(mut from: OwnedReadHalf, to: OwnedWriteHalf, state: watch::Rece
                 Err(_) => return,
             }
         }
+    }
+}
+
+async fn travel(slow: &watch::Receiver<Duration>) {
+    let delay = *slow.borrow();
+    if !delay.is_zero() {
+        tokio::time::sleep(delay).await;
     }
 }
 
@@ -208,6 +222,13 @@ impl Cluster {
 
     pub async fn stop(&mut self, id: u64) {
         self.members.remove(&id).unwrap().shutdown().await;
+    }
+
+    /// From here on every way takes so long, in each direction.
+    pub fn delay(&self, delay: Duration) {
+        for cable in self.cables.values() {
+            cable.delay.send_replace(delay);
+        }
     }
 
     /// Cuts or mends all ways from and to a member.

@@ -171,3 +171,21 @@ async fn a_leader_whose_successor_does_not_answer_leads_again() {
     cluster.isolate(to, false);
     cluster.shutdown().await;
 }
+
+/// An exchange takes two fifths of a heartbeat's deadline, and with a handshake more than all of it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_leader_reaches_members_that_are_too_far_away_for_a_handshake_in_each_heartbeat() {
+    let cluster = Cluster::new(3, 3).await;
+    let leader = cluster.leader().await;
+    let next = cluster.follower(leader);
+    cluster.delay(Duration::from_millis(cluster.timings.heartbeat_ms * 3 / 10));
+    cluster.member(leader).transfer_leadership(MemberId(next), SOON).await.unwrap();
+    wait_leadership(cluster.member(next), |seen| seen.is_leader).await;
+    let reads = async {
+        while cluster.member(next).read_index(Duration::from_secs(1)).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(SOON, reads).await.expect("a round that a majority answers");
+    cluster.shutdown().await;
+}
