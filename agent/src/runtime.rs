@@ -139,19 +139,20 @@ enum RenewTo {
 impl Runtime {
     /// Turns until the agent may end.
     pub(crate) async fn turn(mut self, mut events: mpsc::Receiver<Event>) {
-        let mut ticked = tokio::time::Instant::now();
+        let mut next = tokio::time::Instant::now();
         self.take_state();
         self.take_leadership();
         // A leader whose loop has ended would renew nobody's lease: the loop goes on until the member has left the cluster.
         while !self.done || self.departure.as_ref().is_some_and(|departure| !departure.is_over()) {
-            let next = ticked + self.pace();
+            // No event puts a look at the clocks off.
+            next = next.min(tokio::time::Instant::now() + self.pace());
             tokio::select! {
                 () = std::future::ready(()), if !self.local.is_empty() => {}
                 Some(event) = events.recv() => self.handle(event),
                 Ok(()) = self.state.changed() => self.take_state(),
                 Ok(()) = self.leadership.changed() => self.take_leadership(),
                 () = tokio::time::sleep_until(next) => {
-                    ticked = tokio::time::Instant::now();
+                    next = tokio::time::Instant::now() + pace::REST;
                     self.tick();
                 }
             }
@@ -166,7 +167,8 @@ impl Runtime {
 
     /// How long the loop may wait for events before it looks at the clocks.
     fn pace(&self) -> Duration {
-        pace::of(&self.member, self.coordinator.as_ref().map(|(_, coordinator)| coordinator), clock::now())
+        let pace = pace::of(&self.member, self.coordinator.as_ref().map(|(_, coordinator)| coordinator), clock::now());
+        if self.is_looked_at() { pace.min(snapshot::FETCH) } else { pace }
     }
 
     fn tick(&mut self) {
@@ -227,6 +229,8 @@ impl Runtime {
         {
             self.shared.probe_now.notify_waiters();
         }
+        let pace = self.member.status_pace(now);
+        self.shared.status_pace.send_if_modified(|before| std::mem::replace(before, pace) != pace);
         self.shared.shut_out.store(self.member.shut_out(now), Ordering::Relaxed);
         self.shared.wrote_last.store(self.member.record().wrote_last, Ordering::Relaxed);
         self.shared.aid.send_replace(self.member.aid());

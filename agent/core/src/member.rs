@@ -130,6 +130,8 @@ pub struct Member {
     /// Since when it is asked to stop, and for how long it may wait for a successor.
     pub(crate) leaving: Option<(Clocks, Duration)>,
     pub(crate) serving_since: Option<Clocks>,
+    /// In how many statuses in a row the position has moved.
+    pub(crate) moves: u8,
     pub(crate) served_proposed: Option<(Epoch, u64, Clocks)>,
     pub(crate) publish_marks: BTreeMap<String, f64>,
     pub(crate) out: VecDeque<Output>,
@@ -223,6 +225,7 @@ impl Member {
             trouble: String::new(),
             leaving: None,
             serving_since: None,
+            moves: 0,
             served_proposed: None,
             publish_marks: BTreeMap::new(),
             out: VecDeque::new(),

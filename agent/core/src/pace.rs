@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::coordinator::Coordinator;
-use crate::member::{Goal, Member, Server, What};
+use crate::member::{Goal, Member, Server, ServerFacts, What};
 use crate::state::{Phase, SyncMode};
 use crate::time::Clocks;
 
@@ -11,7 +11,11 @@ use crate::time::Clocks;
 pub const TICK: Duration = Duration::from_millis(20);
 /// While all is well. An idle agent costs its wake-ups and little else, and no wait that begins in this state is shorter than
 /// half a second; what must happen at an instant (renewals, the end of patience) is looked for at that instant.
-pub const REST: Duration = Duration::from_millis(250);
+pub const REST: Duration = Duration::from_millis(500);
+/// Between two looks at a server that is written to, or of which anything is amiss.
+pub const LOOK: Duration = Duration::from_millis(200);
+/// A position that moves in so many looks in a row is written to by more than the agent's own probe.
+const BUSY: u8 = 2;
 
 /// When an agent looks at the clocks again, at the latest, from now.
 #[must_use]
@@ -29,6 +33,14 @@ impl Member {
             .last_renew
             .map_or(Duration::ZERO, |last| self.state.settings.renew_interval().saturating_sub(now.at_most_since(last)));
         if self.is_settled(now) { due.clamp(TICK, REST) } else { TICK }
+    }
+
+    /// How long to wait between two looks at the server: one that is idle and well is asked once for each report.
+    #[must_use]
+    pub fn status_pace(&self, now: Clocks) -> Duration {
+        let calm = |facts: &ServerFacts| facts.waits_at.is_none() && (facts.writable || (facts.streams() && facts.lag_ms == 0));
+        let idle = self.moves < BUSY && self.is_settled(now) && !self.health.is_failing() && self.facts().is_some_and(calm);
+        if idle { self.state.settings.renew_interval().clamp(LOOK, REST) } else { LOOK }
     }
 
     fn is_settled(&self, now: Clocks) -> bool {

@@ -18,6 +18,8 @@ impl Runtime {
     pub(super) fn take_state(&mut self) {
         let state = Arc::clone(&self.state.borrow_and_update().state);
         self.plain_state.send_replace(Arc::clone(&state));
+        // The next event may be long in coming.
+        self.wanted = None;
         let before = self.member.state();
         if state.created.is_some()
             && (before.created.is_none() || before.settings != state.settings)

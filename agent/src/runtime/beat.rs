@@ -5,36 +5,42 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// The agent's loops wake at multiples of this.
-const BEAT: Duration = Duration::from_millis(100);
+/// The agent's loops wake at multiples of the first of these that is no longer than their period.
+const BEATS: [Duration; 3] = [Duration::from_secs(1), Duration::from_millis(500), Duration::from_millis(100)];
 
 /// Waits for about `period`, and wakes with the others.
 pub(super) async fn rest(period: Duration) {
-    sleep_until(after(period)).await;
+    sleep_until(after(Instant::now(), period)).await;
 }
 
-/// The instant at which others wake that is closest to the end of `period`; of a short one the end itself.
-pub(super) fn after(period: Duration) -> Instant {
-    if period < BEAT {
-        return Instant::now() + period;
-    }
+/// The instant at which others wake that is closest to the end of a `period` that began at `from`; of a short one the end itself.
+pub(super) fn after(from: Instant, period: Duration) -> Instant {
     static BEGUN: OnceLock<Instant> = OnceLock::new();
-    let begun = *BEGUN.get_or_init(Instant::now);
-    begun + nearest(begun.elapsed() + period)
+    let begun = *BEGUN.get_or_init(|| from);
+    begun + end(from.saturating_duration_since(begun), period)
 }
 
-fn nearest(time: Duration) -> Duration {
-    let beats = (time + BEAT / 2).as_millis() / BEAT.as_millis();
-    BEAT * u32::try_from(beats).unwrap_or(u32::MAX)
+fn end(from: Duration, period: Duration) -> Duration {
+    let Some(beat) = BEATS.into_iter().find(|beat| *beat <= period) else { return from + period };
+    let beats = (from + period + beat / 2).as_millis() / beat.as_millis();
+    Duration::from_millis(u64::try_from(beats * beat.as_millis()).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn ends(begins: u64, period: u64) -> u128 {
+        end(Duration::from_millis(begins), Duration::from_millis(period)).as_millis()
+    }
+
     #[test]
     fn waits_of_one_length_that_begin_apart_end_together() {
-        let ends = [910, 950, 1049].map(|begins| nearest(Duration::from_millis(begins + 200)).as_millis());
-        assert_eq!(ends, [1100, 1200, 1200]);
+        assert_eq!([910, 950, 1049].map(|begins| ends(begins, 200)), [1100, 1200, 1200]);
+    }
+
+    #[test]
+    fn long_waits_end_with_shorter_ones_and_very_short_ones_as_they_are() {
+        assert_eq!([ends(1510, 500), ends(1300, 1000), ends(210, 2000), ends(1510, 25)], [2000, 2000, 2000, 1535]);
     }
 }

@@ -20,6 +20,8 @@ const CHANGE: Duration = Duration::from_secs(5);
 const FORWARD: Duration = Duration::from_secs(1);
 /// Between two looks, while nothing happens.
 const LOOK: Duration = Duration::from_millis(300);
+/// The same while the membership is as it should be.
+const REST: Duration = Duration::from_secs(1);
 /// Pause after a change that failed.
 const RETRY: Duration = Duration::from_secs(1);
 /// A log that lacks no more than this has caught up: what it lacks is on its way.
@@ -198,7 +200,7 @@ async fn turn(shared: &Shared, state: &ClusterState, missing: &mut Missing) -> D
     let lost = missing.look(clock::now(), state, &roster);
     let next = membership::next(state, &roster);
     let (words, pause) = match next {
-        Next::Settled => (String::new(), LOOK),
+        Next::Settled => (String::new(), REST),
         Next::Blocked(why) => (why, LOOK),
         Next::Do(step) => match perform(shared, state, &step).await {
             Ok(()) => {

@@ -2,15 +2,16 @@
 //!
 //! | probe | period | deadline | what it shows |
 //! | --- | --- | --- | --- |
-//! | status, on a kept connection | 200 ms | a third of the health budget | the server answers; position, stream |
+//! | status, on a kept connection | 200 ms; 500 ms while the server is idle and well | a third of the health budget | the server answers; position, stream |
 //! | a new connection; each fifth, and each after a failure, logs in | 1 s | the same | clients get in |
 //! | a small durable write, on a primary | 1 s | the same | the disk works; waits for no replica |
 //! | a small durable write by the supervisor | 1 s | the same | the data volume has room and works, on replicas too |
-//! | attached replicas, on a primary | 200 ms, 25 ms after a promotion | the same | the sync set |
+//! | attached replicas, on a primary | as the status, 25 ms after a promotion | the same | the sync set |
 //!
 //! On overrun a probe is late, never doubled: the next one starts when the last one has ended. News of the server wakes the cheap
 //! ones only: a new connection costs the server a handshake, which must not fall into the middle of a change of primary.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -18,18 +19,18 @@ use std::time::Duration;
 use regent_core::ClusterState;
 use regent_core::member::{AttachedReplica, Input, ProbeKind, ServerFacts};
 use regent_core::message::Receiver;
+use regent_core::pace::REST;
 use regent_core::verify::may_leave;
 use regent_core::view::VolumeView;
 use regent_engine::{Engine, EngineError, Fault, Status};
 use regent_supervisor::protocol::{Ask, Done};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Event, Shared, beat};
 use crate::clock;
 use crate::conditions::Source;
 
-const STATUS_PERIOD: Duration = Duration::from_millis(200);
 const SLOW_PERIOD: Duration = Duration::from_secs(1);
 /// So many new connections between two that log in.
 const KNOCKS: u32 = 4;
@@ -78,14 +79,24 @@ impl Prober {
         Duration::from_millis((self.state.borrow().settings.health_budget_ms / 3).max(50))
     }
 
-    /// Waits for the period, or for news of the server.
-    async fn pause(&self, period: Duration) {
-        let _early = timeout_at(beat::after(period), self.shared.probe_now.notified()).await;
+    /// Waits until the next look is due, for no longer than `longest`, or for news of the server.
+    async fn pause(&self, longest: Duration) {
+        let (begun, mut pace) = (Instant::now(), self.shared.status_pace.subscribe());
+        let mut news = pin!(self.shared.probe_now.notified());
+        loop {
+            let period = longest.min(*pace.borrow_and_update());
+            tokio::select! {
+                () = &mut news => return,
+                () = sleep_until(beat::after(begun, period)) => return,
+                // By the answer to the last look, as a rule.
+                Ok(()) = pace.changed() => {}
+            }
+        }
     }
 
     async fn status(self) {
         loop {
-            self.pause(STATUS_PERIOD).await;
+            self.pause(REST).await;
             if !self.shared.server_up.load(Ordering::Relaxed) {
                 self.shared.conditions.note(Source::Probe("kept"), None);
                 continue;
@@ -270,7 +281,7 @@ impl Prober {
         let mut serving_since: Option<Instant> = None;
         loop {
             let soon = serving_since.is_some_and(|since| since.elapsed() < ATTACHED_SOON_FOR);
-            self.pause(if soon { ATTACHED_SOON } else { STATUS_PERIOD }).await;
+            self.pause(if soon { ATTACHED_SOON } else { REST }).await;
             self.keep_places().await;
             if !self.shared.serving.load(Ordering::Relaxed) {
                 serving_since = None;

@@ -17,7 +17,7 @@ use crate::clock;
 /// How old a picture may be.
 const PICTURE: Duration = Duration::from_millis(100);
 /// A follower asks the leader for its picture this often, while somebody looks.
-const FETCH: Duration = Duration::from_millis(150);
+pub(super) const FETCH: Duration = Duration::from_millis(200);
 /// Clocks that differ by more are told of, ms; less may be a message's way.
 const CLOCKS_DIFFER_MS: u64 = 5000;
 /// A certificate that ends within so many days is told of.
@@ -197,23 +197,26 @@ impl Runtime {
         *slot = Arc::new((member, cluster));
     }
 
+    /// Whether somebody has asked for the picture of the cluster lately.
+    pub(super) fn is_looked_at(&self) -> bool {
+        clock::wall_ms().saturating_sub(self.shared.cluster_wanted.load(Ordering::Relaxed)) < LOOKING_MS
+    }
+
     /// Only the leader knows the other members' reports: a follower asks for its picture while somebody looks.
     pub(super) fn fetch_leader_view(&mut self) {
-        let looked = self.shared.cluster_wanted.load(Ordering::Relaxed);
-        let somebody = clock::wall_ms().saturating_sub(looked) < LOOKING_MS;
-        if self.coordinator.is_some() || !somebody {
+        if self.coordinator.is_some() || !self.is_looked_at() {
             self.leader_view = None;
             return;
         }
         let now = clock::now();
-        if self.fetched.is_some_and(|at| now.at_most_since(at) < FETCH) {
+        if self.fetched.is_some_and(|at| now.at_most_since(at) < FETCH * 3 / 4) {
             return;
         }
         self.fetched = Some(now);
         let Some(leader) = self.leadership.borrow().leader.filter(|leader| *leader != self.shared.me) else { return };
         let shared = Arc::clone(&self.shared);
         tokio::spawn(async move {
-            let reply = shared.consensus().call(leader, PeerRequest::ClusterStatus, FETCH * 4).await;
+            let reply = shared.consensus().call(leader, PeerRequest::ClusterStatus, FETCH * 3).await;
             if let Ok(PeerReply::Cluster(view)) = reply {
                 shared.send(Event::LeaderView(view)).await;
             }

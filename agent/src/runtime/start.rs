@@ -212,6 +212,7 @@ fn share(config: &Config, place: &Place, in_pod: Option<&InPod>, events: mpsc::S
         volume: watch::Sender::default(),
         generation: AtomicU64::new(0),
         probe_now: Notify::new(),
+        status_pace: watch::Sender::new(regent_core::pace::LOOK),
         broken: watch::Sender::default(),
         outgrown: watch::Sender::default(),
         aid: watch::Sender::default(),

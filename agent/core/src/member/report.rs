@@ -19,6 +19,8 @@ impl Member {
         let facts = self.status.as_ref().map(|(_, facts)| facts);
         let age =
             self.status.as_ref().map_or(0, |(at, _)| u64::try_from(now.at_least_since(*at).as_millis()).unwrap_or(u64::MAX));
+        // For so much longer an idle server is left alone: that is no silence of its primary's.
+        let unasked = u64::try_from(self.status_pace(now).saturating_sub(crate::pace::LOOK).as_millis()).unwrap_or(0);
         let running = matches!(self.server, Server::Up(_));
         Report {
             server: self.server_status(),
@@ -30,7 +32,7 @@ impl Member {
             position: facts.filter(|_| running).map(|facts| facts.position.clone()),
             primary_held: self.primary_held.as_ref().map(|(_, position)| position.clone()),
             receiver: facts.filter(|_| running).and_then(|facts| facts.receiver).map(|receiver| crate::message::Receiver {
-                silent_ms: receiver.silent_ms.saturating_add(age),
+                silent_ms: receiver.silent_ms.saturating_add(age.saturating_sub(unasked)),
                 // A server that does not answer may receive nothing any more.
                 receives: receiver.receives && age < RECEIVES_FOR,
                 ..receiver

@@ -112,6 +112,8 @@ impl Member {
         if !facts.version.is_empty() {
             self.version.clone_from(&facts.version);
         }
+        let moved = self.status.as_ref().is_none_or(|(_, before)| before.position != facts.position);
+        self.moves = if moved { self.moves.saturating_add(1) } else { 0 };
         self.note_applied(now, &facts);
         self.note_synced(&facts);
         self.status = Some((now, facts));

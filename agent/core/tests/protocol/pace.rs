@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use regent_core::coordinator::{Coordinator, Input as Event, Output as Act};
-use regent_core::member::{Input, OpOutcome, Output, Record};
-use regent_core::message::Order;
-use regent_core::pace::TICK;
+use regent_core::member::{Input, OpOutcome, Output, Record, ServerFacts};
+use regent_core::message::{Order, Receiver};
+use regent_core::pace::{LOOK, REST, TICK};
 use regent_core::{Epoch, Settings};
 
-use super::support::{A, B, C, Machine, at, ballot, follow, op, renew, serving};
+use super::support::{A, B, C, Machine, at, ballot, facts, follow, op, renew, serving};
 
 #[test]
 fn a_replica_at_rest_is_woken_seldom_and_renews_on_time() {
@@ -28,6 +28,28 @@ fn a_replica_at_rest_is_woken_seldom_and_renews_on_time() {
     assert!(ticks <= 5_000 / 60, "{ticks} ticks in five seconds");
     let late = renewed.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
     assert!(u128::from(late) <= (interval + TICK).as_millis(), "{late} ms between two renewals, {interval:?} is the rule");
+}
+
+#[test]
+fn a_server_is_looked_at_seldom_only_while_it_is_idle_and_well() {
+    let mut state = serving();
+    state.settings = Settings::default();
+    let mut b = Machine::start(Record::default(), &state);
+    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("it follows");
+    b.step(Input::OpDone { id, outcome: OpOutcome::Done });
+    let receiver = Some(Receiver { connected: true, silent_ms: 0, receives: false });
+    let streams = |count| ServerFacts { receiver, open: true, writable: false, ..facts(count) };
+    let mut pace = |facts| {
+        b.step(Input::Status(Box::new(facts)));
+        b.member.status_pace(at(b.now))
+    };
+    let paces = [5, 5, 6, 6, 7, 8, 9, 9].map(|count| pace(streams(count)));
+    assert_eq!(paces[1..], [REST, REST, REST, REST, LOOK, LOOK, REST], "a single write is the primary's own probe");
+    assert_eq!(pace(ServerFacts { lag_ms: 1, ..streams(9) }), LOOK);
+    assert_eq!(pace(ServerFacts { receiver: None, ..streams(9) }), LOOK);
+    assert_eq!(pace(streams(9)), REST);
+    let silent_ms = b.member.report(at(b.now + 490)).receiver.map(|receiver| receiver.silent_ms);
+    assert!(silent_ms < Some(200), "the time between two looks is told as silence: {silent_ms:?}");
 }
 
 /// A renews until `last`; the coordinator looks at the clocks as often as it asks for. When it begins to freeze, and how often it

@@ -45,12 +45,12 @@ impl World {
     }
 
     pub(super) fn probe_loop(&mut self, node: usize, incarnation: u64) {
-        if self.nodes[node].agent.as_ref().is_none_or(|agent| agent.incarnation != incarnation) {
-            return;
-        }
+        let Some(agent) = self.nodes[node].agent.as_ref().filter(|agent| agent.incarnation == incarnation) else { return };
+        let pace = agent.member.status_pace(self.nodes[node].clock.read(self.now));
+        let longest = Micros::try_from(pace.as_micros()).unwrap_or(Micros::MAX);
         self.probe_status(node, incarnation);
         self.probe_more(node, incarnation);
-        let period = self.random.within(150 * MS, 200 * MS);
+        let period = self.random.within(longest - 50 * MS, longest);
         self.after(period, move |world| world.probe_loop(node, incarnation));
     }
 
