@@ -86,12 +86,26 @@ struct Target {
     cut: CancellationToken,
 }
 
+/// A server that has taken the connection.
+struct Reached {
+    server: TcpStream,
+    cut: CancellationToken,
+}
+
 /// How one attempt to find a server ended.
 enum Found {
-    Server(TcpStream, CancellationToken),
+    Server(Reached),
     Wait,
     Refuse(Refusal),
     ClientGone,
+}
+
+/// Why a client gets no server.
+enum End {
+    Gone,
+    /// The router stops.
+    Stopped,
+    Refused(Refusal),
 }
 
 // === impl Port ===
@@ -99,48 +113,82 @@ enum Found {
 impl Port {
     /// Serves one accepted connection to its end, on the thread that polls this.
     pub(crate) async fn take(&self, client: std::net::TcpStream, from: IpAddr, place: Place) {
-        match TcpStream::from_std(client) {
-            Ok(client) => self.serve(client, from, place).await,
-            Err(error) => tracing::warn!(%error, "connection lost: it cannot be watched"),
+        // In a box: a session of days keeps no room for the waits of its first moment.
+        if let Some((client, reached, seat)) = Box::pin(self.reach(client, from, &place)).await {
+            self.forward(client, reached, &place, seat).await;
         }
     }
 
-    async fn serve(&self, client: TcpStream, from: IpAddr, place: Place) {
+    /// Finds a server for a client, or ends it.
+    async fn reach(
+        &self,
+        client: std::net::TcpStream,
+        from: IpAddr,
+        place: &Place,
+    ) -> Option<(TcpStream, Reached, Option<Seat>)> {
+        let lost = |error: &io::Error| tracing::warn!(%error, "connection lost: it cannot be watched");
+        let client = TcpStream::from_std(client).inspect_err(lost).ok()?;
         prepare(&client);
-        // What was asked for is done also for a client that has only that to say, and goes.
-        let mut stays = true;
-        if self.speaks == Speaks::Client {
-            tokio::select! {
-                biased;
-                first = introduces_itself(&client) => match first {
-                    First::Session => {}
-                    First::Cancel => stays = false,
-                    First::Gone => return,
-                    First::Nothing => return self.refuse(client, Refusal::Silent),
-                },
-                () = self.stop.cancelled() => return reset(client),
-                () = place.sent_away() => return self.refuse(client, Refusal::TooMany),
+        let found = match self.introduction(&client, place).await {
+            Ok(stays) => self.wait_for_server((&client, stays), from, place).await,
+            Err(end) => Err(end),
+        };
+        match found {
+            Ok((reached, seat)) => return Some((rewatch(client).inspect_err(lost).ok()?, reached, seat)),
+            Err(End::Gone) => {}
+            Err(End::Stopped) => reset(client),
+            Err(End::Refused(why)) => {
+                self.metrics.refused(why);
+                reset(client);
             }
         }
+        None
+    }
+
+    /// Waits until a client that speaks first has spoken. Whether it is to stay: what was asked for is done also for one that has only that to
+    /// say, and goes.
+    async fn introduction(&self, client: &TcpStream, place: &Place) -> Result<bool, End> {
+        if self.speaks != Speaks::Client {
+            return Ok(true);
+        }
+        tokio::select! {
+            biased;
+            first = introduces_itself(client) => match first {
+                First::Session => Ok(true),
+                First::Cancel => Ok(false),
+                First::Gone => Err(End::Gone),
+                First::Nothing => Err(End::Refused(Refusal::Silent)),
+            },
+            () = self.stop.cancelled() => Err(End::Stopped),
+            () = place.sent_away() => Err(End::Refused(Refusal::TooMany)),
+        }
+    }
+
+    async fn wait_for_server(
+        &self,
+        (client, stays): (&TcpStream, bool),
+        from: IpAddr,
+        place: &Place,
+    ) -> Result<(Reached, Option<Seat>), End> {
         let mut route = self.table.clone();
         let mut hold = Hold::new(Arc::clone(&self.places), from, self.patience);
         let (mut pause, mut limit) = (RETRY_FIRST, CONNECT_FIRST);
         let mut place_in_line = None;
-        let (server, cut, seat) = loop {
+        loop {
             let table = Arc::clone(&route.borrow_and_update());
             let leads = self.leads_somewhere(&table);
             // Nobody sits who waits for a server.
             let seat = leads.then(|| place_in_line.take().unwrap_or_else(|| self.seats.enter(from)));
             let waits = seat.as_ref().is_some_and(|seat| !seat.is_taken());
             if !waits {
-                match self.find((&client, stays), &table, limit.min(hold.left())).await {
-                    Found::Server(server, cut) => break (server, cut, seat),
-                    Found::ClientGone => return,
-                    Found::Refuse(why) => return self.refuse(client, why),
+                match self.find((client, stays), &table, limit.min(hold.left())).await {
+                    Found::Server(reached) => return Ok((reached, seat)),
+                    Found::ClientGone => return Err(End::Gone),
+                    Found::Refuse(why) => return Err(End::Refused(why)),
                     Found::Wait => {}
                 }
                 if !hold.take(&self.metrics) {
-                    return self.refuse(client, Refusal::TooManyHeld);
+                    return Err(End::Refused(Refusal::TooManyHeld));
                 }
             }
             // An address that refuses is tried again soon; without an address only a change of the route helps.
@@ -156,34 +204,24 @@ impl Port {
             let _counted = waits.then(|| Gauged::new(&self.metrics.queued));
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return reset(client),
+                () = self.stop.cancelled() => return Err(End::Stopped),
                 changed = route.changed() => {
                     if changed.is_err() {
-                        return reset(client);
+                        return Err(End::Stopped);
                     }
                     pause = RETRY_FIRST;
                 }
                 () = turn(place_in_line.as_ref()) => {}
-                () = place.sent_away() => return self.refuse(client, Refusal::TooMany),
-                () = hold.sent_away() => return self.refuse(client, Refusal::TooManyHeld),
-                () = leaves(&client, stays) => return,
+                () = place.sent_away() => return Err(End::Refused(Refusal::TooMany)),
+                () = hold.sent_away() => return Err(End::Refused(Refusal::TooManyHeld)),
+                () = leaves(client, stays) => return Err(End::Gone),
                 () = sleep_until(next) => {
                     if Instant::now() >= hold.deadline {
-                        return self.refuse(client, if waits { Refusal::NoTurn } else { Refusal::HoldOver });
+                        return Err(End::Refused(if waits { Refusal::NoTurn } else { Refusal::HoldOver }));
                     }
                 }
             }
-        };
-        drop(hold);
-        match rewatch(client) {
-            Ok(client) => self.forward(client, server, &cut, &place, seat).await,
-            Err(error) => tracing::warn!(%error, "connection lost while it was handed over"),
         }
-    }
-
-    fn refuse(&self, client: TcpStream, why: Refusal) {
-        self.metrics.refused(why);
-        reset(client);
     }
 
     /// Tries the targets of `table` in their order, each for at most `limit`.
@@ -200,7 +238,7 @@ impl Port {
                 () = leaves(client, stays) => return Found::ClientGone,
             };
             match outcome {
-                Ok(Ok(server)) => return Found::Server(server, target.cut),
+                Ok(Ok(server)) => return Found::Server(Reached { server, cut: target.cut }),
                 Ok(Err(error)) => {
                     self.metrics.connect_failures.inc();
                     tracing::debug!(address = target.address, %error, "connect failed");
@@ -241,7 +279,8 @@ impl Port {
     }
 
     /// Copies both ways until one side ends or the route changes.
-    async fn forward(&self, client: TcpStream, server: TcpStream, cut: &CancellationToken, place: &Place, seat: Option<Seat>) {
+    async fn forward(&self, client: TcpStream, reached: Reached, place: &Place, seat: Option<Seat>) {
+        let Reached { server, cut } = reached;
         prepare(&server);
         let _open = Gauged::new(&self.metrics.open);
         let stranger = Stranger::new(self.speaks);
@@ -253,8 +292,8 @@ impl Port {
             let mut relayed = pin!(relay(&mut client, &mut server));
             let first = tokio::select! {
                 biased;
-                end = self.ended(cut, place) => Some(end),
-                () = stranger.overstays(seat.as_ref()) => {
+                end = self.ended(&cut, place) => Some(end),
+                () = Box::pin(stranger.overstays(seat.as_ref())) => {
                     self.metrics.refused(Refusal::Silent);
                     Some(false)
                 }
@@ -270,7 +309,7 @@ impl Port {
                 Some(clean) => clean,
                 None => tokio::select! {
                     biased;
-                    end = self.ended(cut, place) => end,
+                    end = self.ended(&cut, place) => end,
                     result = &mut relayed => result.is_ok(),
                 },
             }
