@@ -60,9 +60,9 @@ impl MemberCost {
 pub(crate) async fn measure(cluster: &Cluster, length: Duration) -> Result<Vec<Footprint>> {
     let mut processes = Vec::new();
     for member in cluster.databases() {
-        for (part, name) in [(Part::Agent, "agent"), (Part::Supervisor, "supervisor")] {
-            // SIGCONT to a running process does nothing, and tells its id.
-            let pids = cluster.thaw(member.id, part)?.pids;
+        // SIGCONT to a running process does nothing, and tells its id.
+        let agent = cluster.thaw(member.id, Part::Agent)?.pids;
+        for (pids, name) in [(agent, "agent"), (cluster.supervisor_pids(member.id)?, "supervisor")] {
             processes.extend(pids.into_iter().map(|pid| (format!("{} {name}", member.name), pid)));
         }
     }

@@ -208,6 +208,16 @@ impl Cluster {
         Ok(self.finder(id)?.server().iter().map(|process| process.pid).collect())
     }
 
+    /// The processes of a member's supervisor: the one that was started, and the one that it has started in a namespace of its own.
+    ///
+    /// # Errors
+    /// When the member has no running supervisor.
+    pub fn supervisor_pids(&self, id: MemberId) -> Result<Vec<i32>> {
+        let Finder { supervisor, regent, .. } = self.finder(id)?;
+        let inner = super::processes::below(supervisor).into_iter().filter(|process| process.runs(&regent));
+        Ok(std::iter::once(supervisor).chain(inner.map(|process| process.pid)).collect())
+    }
+
     /// How often a member's agent or supervisor was started; the server's starts are the agent's business.
     ///
     /// # Errors

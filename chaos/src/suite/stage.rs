@@ -214,6 +214,10 @@ impl Stage {
         let now_ns = self.record.now_ns();
         played.event.acknowledged = Some(self.record.totals().acked - acked);
         let mut acks = self.record.acks_since(began_ns);
+        if acks.iter().any(|ack| ack.writer >= CLIENTS) {
+            // The writer that measures logs in among all others: without that wait, for as long as nobody at all could write.
+            played.event.phases_ms.insert("nobody writes".to_owned(), largest_gap(&acks, fault_ns, now_ns).ms(now_ns));
+        }
         acks.retain(|ack| ack.writer < CLIENTS);
         played.event.gap_ms = largest_gap(&acks, fault_ns, now_ns).ms(now_ns);
         let outcome = outcome.and_then(|after| stopped.map(|()| after));
