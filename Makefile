@@ -18,6 +18,7 @@ KUBE    ?= regent
 FROM    ?= dd0d4de
 SERVERS ?=
 ARCH    ?=
+WITHOUT ?=
 
 CHAOS := target/release/regent-chaos
 SHELL := /bin/bash
@@ -32,7 +33,7 @@ define step
 @printf '\n==> %s\n' '$(1)'; began=$$(date +%s); $(2); printf '==> %s: %s s\n' '$(1)' "$$(( $$(date +%s) - began ))"
 endef
 
-.PHONY: help move-in-demo second-site-demo adopt-demo cdc-demo cdc-debezium-demo prepare restore-demo restore-measure restore-soak rootfs build demo soak up down bench load power upgrade units versions fuzz model check test test-unit test-versions patience test-live test-kube test-charts test-nodes kube-up kube-down kube-check kube-demo kube-soak database-demo database-changes database-days kube-many kube-objects kube-life kube-move-in kube-restore kube-keys red kube-upgrade upgrade-data archive-s3 image
+.PHONY: help move-in-demo second-site-demo adopt-demo cdc-demo cdc-debezium-demo prepare restore-demo restore-measure restore-soak rootfs build demo soak up down bench load power upgrade units versions fuzz model check test test-unit test-versions patience test-live test-faults test-scenes test-kube test-charts test-nodes kube-up kube-down kube-check kube-demo kube-soak database-demo database-changes database-days kube-many kube-objects kube-life kube-move-in kube-restore kube-keys red kube-upgrade upgrade-data archive-s3 image
 
 help: ## print this list
 	@echo 'make <target> [ENGINE=mysql|mariadb|postgres] [PROFILE=default|fast] [ROUNDS=5] [N=30] [REPORT=file.json]'
@@ -181,7 +182,7 @@ image: ## build the image of Regent for ARCH, without a container builder, and p
 	@chaos/kube/image.sh $(if $(ARCH),--arch $(ARCH)) $(ARGS)
 
 test: export FAULTS ?= kill-server,delete-pod
-test: check test-unit test-live test-kube test-charts test-nodes ## everything that must pass before a change is merged (about three quarters of an hour)
+test: $(filter-out $(WITHOUT),check test-unit test-faults test-scenes test-kube test-charts test-nodes) ## everything that must pass before a change is merged (an hour and more; WITHOUT=test-nodes leaves that part out)
 
 check: prepare ## format, lints, dependencies
 	$(call step,format,cargo fmt --all --check)
@@ -192,9 +193,13 @@ check: prepare ## format, lints, dependencies
 test-unit: prepare rootfs ## unit tests, the simulation, tests of single engines
 	$(call step,unit and simulation tests,REGENT_LIVE=0 RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(( 2 * $$(nproc) ))} chaos/test.sh)
 
+test-live: test-faults test-scenes ## the next two
+
 # The suites take turns with the versions of the servers, by SEED, or by the day; REGENT_VERSIONS names them.
-test-live: prepare rootfs ## every fault of the catalogue on real servers of ENGINES; members come and go on those of MEMBERS
+test-faults: prepare rootfs ## every fault of the catalogue on real servers of ENGINES
 	$(call step,live tests,. chaos/rootfs/drawn.sh; cargo test --locked --workspace $(ENGINES:%=--test live_%) -- --nocapture)
+
+test-scenes: prepare rootfs ## demo, bad days, members that come and go (on the engines of MEMBERS), keys, upgrade, data, backups, on real servers
 	$(call step,demo,REGENT_LIVE_ENGINES='$(MEMBERS)' chaos/test.sh --test live_demo -- --nocapture)
 	$(call step,bad days,REGENT_LIVE_ENGINES='$(BAD_DAYS)' chaos/test.sh --test live_bad_days -- --nocapture)
 	$(call step,members,REGENT_LIVE_ENGINES='$(MEMBERS)' chaos/test.sh --test live_members -- --nocapture)
