@@ -359,7 +359,7 @@ impl Stage {
 fn describe(event: &mut EventReport, before: &ClusterView, after: &ClusterView) {
     event.successor = after.primary.map(|id| id.to_string()).unwrap_or_default();
     if let Some(entry) = after.history.iter().rev().find(|entry| entry.epoch > before.epoch) {
-        event.phases_ms = entry.phases_ms.clone();
+        event.phases_ms.extend(entry.phases_ms.clone());
     }
     if let Some(member) = before.primary.and_then(|id| member_of(after, id)) {
         event.rejoin = member.rejoin.clone();
