@@ -5,7 +5,6 @@ use std::time::Duration;
 use super::{Goal, Member, Op, Output, Server, What};
 use crate::ids::{Epoch, Nonce};
 use crate::message::{Notice, NoticeKind};
-use crate::state::SyncMode;
 use crate::time::{Clocks, Deadline};
 
 /// A server that ran for less than this did not stay up.
@@ -140,10 +139,7 @@ impl Member {
         } else if !was_live && self.op.is_none() {
             self.starts.failed(now);
         }
-        // Where the successor's commits would wait for this very server, it does not wait.
-        let sync = &self.state.sync;
-        let others = sync.members.iter().filter(|id| **id != self.config.id).count() as u64;
-        if was_live && sync.mode == SyncMode::Sync && others > u64::from(sync.required_acks) {
+        if was_live && self.is_dispensable() {
             self.starts.yields(now);
             self.starts.successor_by = Some(now.plus(SUCCESSOR));
         }

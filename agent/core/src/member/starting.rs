@@ -45,13 +45,18 @@ impl Member {
     /// if it knows what that one holds, and need not be copied. It does not wait where it may be the one that is waited for.
     pub(super) fn expects_successor(&self, now: Clocks) -> bool {
         let soon = self.starts.successor_by.is_some_and(|at| now.raw < at.raw);
+        let needed = matches!(self.goal, Goal::Serve { .. }) || self.state.settings.failover.min_interval_ms > 0;
+        self.config.engine != EngineKind::Postgres && soon && self.is_dispensable() && !needed && !self.is_replaced()
+    }
+
+    /// Whether a successor's commits would not wait for this very server.
+    pub(super) fn is_dispensable(&self) -> bool {
         let sync = &self.state.sync;
         let others = sync.members.iter().filter(|id| **id != self.config.id).count() as u64;
         // Until it is appointed, the successor is one of them.
-        let appointed = self.state.primary.as_ref().is_some_and(|primary| primary.member != self.config.id);
-        let comes = sync.mode == SyncMode::Sync && others + u64::from(appointed) > u64::from(sync.required_acks);
-        let needed = matches!(self.goal, Goal::Serve { .. }) || self.state.settings.failover.min_interval_ms > 0;
-        self.config.engine != EngineKind::Postgres && soon && comes && !needed && !self.is_replaced()
+        let newer = Some(self.state.epoch) > self.record.promoted;
+        let appointed = newer && self.state.primary.as_ref().is_some_and(|primary| primary.member != self.config.id);
+        sync.mode == SyncMode::Sync && others + u64::from(appointed) > u64::from(sync.required_acks)
     }
 
     pub(super) fn is_replaced(&self) -> bool {

@@ -187,6 +187,20 @@ fn a_primary_that_its_own_agent_has_killed_starts_after_its_successor_too() {
 }
 
 #[test]
+fn a_primary_that_ends_only_after_its_successor_was_appointed_waits_for_it_all_the_same() {
+    let mut b = promoted();
+    let mut state = serving();
+    for (member, others) in [(B, [A, C]), (C, [A, B])] {
+        let appointed = appointment(&state, member, 9, &[A, C]);
+        assert_eq!(state.apply(Command::Appoint(appointed)), Applied::Changed);
+        state.sync.members = others.into();
+    }
+    b.step(Input::State(Arc::new(state)));
+    let ended = b.step(Input::Exited { reason: "killed".to_owned() });
+    assert!(op(&ended).is_none(), "{ended:?}");
+}
+
+#[test]
 fn a_former_primary_whose_agent_died_too_starts_after_its_successor_serves_or_soon_without_one() {
     let mut state = serving();
     let appointed = appointment(&state, B, 9, &[C]);
