@@ -25,6 +25,15 @@ fn on(me: MemberId) -> Coordinator {
     Coordinator::new(me, 5, Arc::new(serving()), at(0))
 }
 
+/// It has proposed an appointment at 3, under this id.
+fn appointing() -> (Coordinator, u64) {
+    let (mut coordinator, ballot) = replacing();
+    let outputs = coordinator.step(at(3), answered(C, ballot));
+    let proposed = |output: &Output| if let Output::Propose { id, .. } = output { Some(*id) } else { None };
+    let id = outputs.iter().find_map(proposed).expect("an appointment");
+    (coordinator, id)
+}
+
 fn vacated() -> Input {
     let what = NoticeKind::Vacated { reason: "crash".to_owned(), position: Some(position(9)) };
     Input::Notice(Notice { from: A, epoch: Epoch(1), what })
@@ -109,10 +118,7 @@ const ROWS: &[Row] = &[
     Row {
         what: "after an appointment that was refused the evidence is gathered anew, under a newer ballot",
         given: || {
-            let (mut coordinator, ballot) = replacing();
-            let outputs = coordinator.step(at(3), answered(C, ballot));
-            let proposed = |output: &Output| if let Output::Propose { id, .. } = output { Some(*id) } else { None };
-            let id = outputs.iter().find_map(proposed).expect("an appointment");
+            let (coordinator, id) = appointing();
             let applied = Some(Applied::Rejected(Rejection::StaleSync { expected: 1, newest: 2 }));
             (coordinator, 4, Input::Proposed { id, applied })
         },
@@ -121,10 +127,7 @@ const ROWS: &[Row] = &[
     Row {
         what: "an appointment without an outcome is proposed again: this member may stay the leader",
         given: || {
-            let (mut coordinator, ballot) = replacing();
-            let outputs = coordinator.step(at(3), answered(C, ballot));
-            let proposed = |output: &Output| if let Output::Propose { id, .. } = output { Some(*id) } else { None };
-            let id = outputs.iter().find_map(proposed).expect("an appointment");
+            let (mut coordinator, id) = appointing();
             coordinator.step(at(4), Input::Proposed { id, applied: None });
             (coordinator, 100, Input::Tick { wall_ms: 0 })
         },
