@@ -17,6 +17,8 @@
 //! received is written (pages without their header, and, because a receiver syncs late, sectors that a power cut left empty),
 //! only where the older file is whole, and the older file stays as it is.
 
+mod boundary;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -40,15 +42,21 @@ const HEADER: u64 = 16;
 /// What a disk writes at once.
 const SECTOR: usize = 512;
 
-/// Completes the segment in `folder` (`pg_wal`) that begins the newest timeline, if it came only in part. How many pages were
-/// completed; none when there is no such folder.
+/// Completes the segment in `folder` (`pg_wal`) that begins the newest timeline, if it came only in part, and begins the one in which a
+/// torn record goes on. How many pages were written; none when there is no such folder.
 ///
 /// # Errors
 /// A file cannot be read, written or synced.
 pub fn mend(folder: &Path) -> Result<usize, Error> {
     let (segments, histories) = list(folder)?;
     let newest = segments.iter().map(|segment| segment.timeline).filter(|timeline| histories.contains(timeline)).max();
-    let Some(newest) = newest else { return Ok(0) };
+    let completed = newest.map_or(Ok(0), |newest| mend_fork(folder, &segments, newest))?;
+    let last = segments.iter().copied().filter(|segment| segment.timeline == newest.unwrap_or(1));
+    // It only spares a wait: a volume that is full must not keep a server from its start or from a failover.
+    Ok(completed + usize::from(boundary::cross(folder, last).unwrap_or(false)))
+}
+
+fn mend_fork(folder: &Path, segments: &BTreeSet<Name>, newest: u32) -> Result<usize, Error> {
     let ancestors = read_history(&folder.join(format!("{newest:08X}.history")))?;
     for child in segments.iter().filter(|segment| segment.timeline == newest) {
         let parent = ancestors.iter().rev().find_map(|(timeline, fork)| {
@@ -76,6 +84,12 @@ struct Name {
 // === impl Name ===
 
 impl Name {
+    /// Of the segment of `size` bytes that holds `lsn`.
+    fn at(timeline: u32, lsn: u64, size: u64) -> Self {
+        let part = |number: u64| u32::try_from(number).expect("half of an LSN");
+        Self { timeline, high: part(lsn >> 32), low: part((lsn & 0xFFFF_FFFF) / size) }
+    }
+
     fn parse(name: &str) -> Option<Self> {
         let part = |from: usize| name.get(from..from + 8).and_then(hex);
         (name.len() == 24).then_some(())?;

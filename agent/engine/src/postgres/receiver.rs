@@ -69,7 +69,7 @@ impl Postgres {
         })
         .await?;
         let (position, hidden) = wal::held_and_hidden(&mut session, &progress).await?;
-        if hidden {
+        if hidden || progress.is_torn_between_segments() {
             mend(host, &call).await?;
         }
         self.memory().remember(&position);
@@ -208,11 +208,12 @@ impl Postgres {
     }
 }
 
-/// Has the supervisor complete a segment that hides what we hold: else the promotion panics, and a restart holds less.
+/// Has the supervisor complete a segment that hides what we hold (else the promotion panics, and a restart holds less), or begin one that the
+/// server would wait for in vain.
 async fn mend(host: &dyn Host, call: &Call) -> Result<(), EngineError> {
     let pages = ask_to_mend(host, call, Ask::MendWal).await?;
     if pages > 0 {
-        tracing::info!(pages, "a WAL segment of a newer timeline came only in part: completed");
+        tracing::info!(pages, "a WAL segment came only in part: completed");
     }
     Ok(())
 }

@@ -23,6 +23,9 @@ use crate::error::{EngineError, Fault};
 /// A timeline's ancestors, oldest first.
 pub(super) type Ancestors = Vec<(u32, Lsn)>;
 
+/// Every segment's size is a multiple of this, bytes.
+const SMALLEST_SEGMENT: u64 = 1 << 20;
+
 /// The columns of [`Progress`], for a `SELECT` over `(VALUES (1)) one LEFT JOIN pg_stat_wal_receiver r ON true`.
 pub(super) const PROGRESS: &str = "\
     pg_is_in_recovery()::text AS recovery, \
@@ -199,6 +202,11 @@ impl Progress {
             held_up: is_held_up(row.text("startup_wait")),
             conninfo: row.text("conninfo").to_owned(),
         }
+    }
+
+    /// Whether what was received may end with a segment, in the middle of a record. Only once everything local is replayed.
+    pub(super) fn is_torn_between_segments(&self) -> bool {
+        self.received.is_some_and(|received| received.0 % SMALLEST_SEGMENT == 0 && self.replayed < Some(received))
     }
 
     /// Whether everything that is here was replayed: all that was received in this run, or there is no more to be found.

@@ -1,10 +1,11 @@
-//! Timelines that a kill leaves half made: a promotion that was interrupted, a stream that had just begun.
+//! Timelines that a kill leaves half made: a promotion that was interrupted, a stream that had just begun, or had ended between two segments.
 
 use std::os::unix::fs::MetadataExt as _;
 
 use regent_core::Position;
 use regent_engine::{Engine as _, SyncRule};
 
+use super::cluster::{lsn, superuser};
 use super::support::wait::{LONG, until};
 use super::{Cluster, Member, app, count};
 
@@ -122,4 +123,40 @@ async fn a_member_that_the_new_primary_cannot_lead_over_a_timeline_it_never_rece
         if receiver.diverged { Ok(()) } else { Err(format!("{receiver:?}")) }
     })
     .await;
+}
+
+/// Both replicas hold a record up to the end of a segment, and the primary is dead: without its writers in the background only full segments are flushed.
+async fn torn_between_segments(name: &str) -> Cluster {
+    let cluster = Cluster::with(name, 3, |_| vec![("wal_buffers".to_owned(), "64kB".to_owned())]).await;
+    let tear = "DO $$ BEGIN EXECUTE format('COPY (SELECT WHERE false) TO PROGRAM %L', 'kill -STOP ' || \
+        (SELECT string_agg(pid::text, ' ') FROM pg_stat_activity \
+         WHERE backend_type IN ('walwriter', 'checkpointer', 'background writer'))); END $$; \
+        SELECT pg_switch_wal(); SELECT pg_logical_emit_message(false, 'test', repeat('x', 6000000))";
+    sqlx::raw_sql(tear).execute(&mut superuser(cluster.members[0].port).await).await.expect("write");
+    let flushed = lsn(&cluster.members[0].engine.status(LONG).await.expect("status").position);
+    assert_eq!(flushed % SEGMENT, 0);
+    for replica in &cluster.members[1..] {
+        until("the end of the segment to be received", async || match replica.engine.status(LONG).await {
+            Ok(status) if lsn(&status.position) == flushed => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+    }
+    cluster.members[0].kill_tree();
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_and_a_former_primary_follow_though_their_last_record_is_torn_between_two_segments() {
+    let mut cluster = torn_between_segments("pg-torn-record").await;
+    cluster.fail_over().await;
+    assert!(cluster.rejoin(0).await, "the former primary was copied");
+    cluster.all_attached(0).await;
+    let mut connection = app(cluster.members[cluster.primary].port).await.expect("connect");
+    sqlx::raw_sql("INSERT INTO t SELECT generate_series(1, 100000)").execute(&mut connection).await.expect("write beyond it");
+    for follower in cluster.others().into_iter().map(|index| &cluster.members[index]) {
+        follower.engine.admit_clients(true, LONG).await.expect("admit");
+        let has_all = async || Some(count(follower.port).await).filter(|rows| *rows == 100_000).ok_or("too few".to_owned());
+        until("all rows to be replayed", has_all).await;
+    }
 }
