@@ -75,6 +75,11 @@ fn with_own(mut told: ClusterView, own: &ClusterView, me: MemberId) -> ClusterVi
     told
 }
 
+/// Whether a leader has had a report of another member: a new one knows nothing yet.
+fn heard(view: &ClusterView, leader: MemberId) -> bool {
+    view.members.iter().any(|member| member.id != leader && member.age_ms.is_some())
+}
+
 // === impl AgentBackend ===
 
 impl AgentBackend {
@@ -132,16 +137,17 @@ impl Backend for AgentBackend {
         let me = self.shared.me;
         loop {
             let view = self.cluster_now().await;
-            let alone = view.members.len() < 2 || view.leader.is_none();
+            // During an election nobody leads either, but somebody will in a moment.
+            let alone = view.members.len() < 2 || self.shared.cut_off.load(Ordering::Relaxed);
             let leads = view.leader == Some(me);
-            let heard = |view: &ClusterView| view.members.iter().any(|member| member.id != me && member.age_ms.is_some());
-            if alone || (leads && heard(&view)) || Instant::now() >= until {
+            if alone || (leads && heard(&view, me)) || Instant::now() >= until {
                 return view;
             }
             if let Some(leader) = view.leader.filter(|_| !leads)
                 && let Ok(PeerReply::Cluster(told)) = self.shared.consensus().call(leader, PeerRequest::ClusterStatus, ASK).await
                 && told.leader == Some(leader)
                 && !view.is_newer(&told)
+                && heard(&told, leader)
             {
                 return with_own(*told, &view, me);
             }

@@ -117,6 +117,7 @@ impl Runtime {
             refuse: routing.is_cut_off(now, state.settings.lease()),
         };
         if self.routing.last.as_ref() != Some(&route) {
+            self.shared.cut_off.store(route.refuse, std::sync::atomic::Ordering::Relaxed);
             self.router.set(route.clone());
             self.routing.last = Some(route);
         }

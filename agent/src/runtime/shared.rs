@@ -51,6 +51,8 @@ pub(crate) struct Shared {
     pub(crate) outgrown: watch::Sender<Option<String>>,
     /// For the start that runs.
     pub(crate) aid: watch::Sender<Aid>,
+    /// No majority has been heard of for a whole lease.
+    pub(crate) cut_off: AtomicBool,
     pub(crate) cluster_wanted: AtomicU64,
     /// When the loop turned last, `CLOCK_MONOTONIC_RAW`, ms.
     pub(crate) turned_ms: AtomicU64,

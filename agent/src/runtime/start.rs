@@ -216,6 +216,7 @@ fn share(config: &Config, place: &Place, in_pod: Option<&InPod>, events: mpsc::S
         broken: watch::Sender::default(),
         outgrown: watch::Sender::default(),
         aid: watch::Sender::default(),
+        cut_off: AtomicBool::new(false),
         cluster_wanted: AtomicU64::new(0),
         turned_ms: AtomicU64::new(0),
         snapshot: RwLock::new(Arc::default()),
