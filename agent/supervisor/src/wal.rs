@@ -50,14 +50,15 @@ const SECTOR: usize = 512;
 pub fn mend(folder: &Path) -> Result<usize, Error> {
     let (segments, histories) = list(folder)?;
     let newest = segments.iter().map(|segment| segment.timeline).filter(|timeline| histories.contains(timeline)).max();
-    let completed = newest.map_or(Ok(0), |newest| mend_fork(folder, &segments, newest))?;
-    let last = segments.iter().copied().filter(|segment| segment.timeline == newest.unwrap_or(1));
+    let ancestors = newest.map_or(Ok(Vec::new()), |newest| read_history(&folder.join(format!("{newest:08X}.history"))))?;
+    let (newest, fork) = (newest.unwrap_or(1), ancestors.last().map_or(0, |(_, fork)| *fork));
+    let completed = mend_fork(folder, &segments, newest, &ancestors)?;
+    let last = segments.iter().copied().filter(|segment| segment.timeline == newest);
     // It only spares a wait: a volume that is full must not keep a server from its start or from a failover.
-    Ok(completed + usize::from(boundary::cross(folder, last).unwrap_or(false)))
+    Ok(completed + usize::from(boundary::cross(folder, last, fork).unwrap_or(false)))
 }
 
-fn mend_fork(folder: &Path, segments: &BTreeSet<Name>, newest: u32) -> Result<usize, Error> {
-    let ancestors = read_history(&folder.join(format!("{newest:08X}.history")))?;
+fn mend_fork(folder: &Path, segments: &BTreeSet<Name>, newest: u32, ancestors: &[(u32, u64)]) -> Result<usize, Error> {
     for child in segments.iter().filter(|segment| segment.timeline == newest) {
         let parent = ancestors.iter().rev().find_map(|(timeline, fork)| {
             let parent = Name { timeline: *timeline, ..*child };

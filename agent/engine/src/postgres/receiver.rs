@@ -60,21 +60,28 @@ impl Postgres {
         // Always: an order that was given up may be at work on the file still.
         self.write_upstream(&mut session, &[]).await?;
         // Also when it is empty already: an earlier call may have been interrupted before the receiver was gone.
-        self.reread(&mut session, HOLD_UP).await?;
-        session.run(END_SLOT_SYNC).await?;
-        // "Exhausted" and not only "replayed all": a receiver that was ordered but is not there yet is called off before that.
-        let what = ("the receiver to end and all local WAL to be replayed", HOLD_UP);
-        let progress = wait_for(&mut session, what, |progress| {
-            !progress.receiver_exists && progress.conninfo.is_empty() && progress.exhausted
-        })
-        .await?;
+        let mut progress = self.come_to_rest(&mut session).await?;
+        if progress.is_torn_between_segments() {
+            mend(host, &call).await?;
+            // A record that lacks nothing but zeros is whole now.
+            progress = self.come_to_rest(&mut session).await?;
+        }
         let (position, hidden) = wal::held_and_hidden(&mut session, &progress).await?;
-        if hidden || progress.is_torn_between_segments() {
+        if hidden {
             mend(host, &call).await?;
         }
         self.memory().remember(&position);
         tracing::info!(%position, "frozen: nothing more is received");
         Ok(Held { position: Position::Postgres(position), origin: String::new(), unfit: None })
+    }
+
+    /// Of a server that was told to receive from nobody: until it does not, and has replayed all that it holds.
+    async fn come_to_rest(&self, session: &mut Lease<'_>) -> Result<Progress, EngineError> {
+        self.reread(session, HOLD_UP).await?;
+        session.run(END_SLOT_SYNC).await?;
+        // "Exhausted" and not only "replayed all": a receiver that was ordered but is not there yet is called off before that.
+        let what = ("the receiver to end and all local WAL to be replayed", HOLD_UP);
+        wait_for(session, what, |progress| !progress.receiver_exists && progress.conninfo.is_empty() && progress.exhausted).await
     }
 
     pub(super) async fn follow_now(&self, upstream: &Upstream, call: Call) -> Result<(), EngineError> {
