@@ -61,6 +61,10 @@ pub(crate) struct LoadOptions {
     /// Where the servers keep their data: all on this machine's disk, or each on a disk of its own, played by memory.
     #[arg(long, value_enum, default_value_t = Disks::Shared)]
     disks: Disks,
+    /// MySQL, MariaDB: replicas apply after each run, not during it. They leave processors and disk to their primary then, as those on machines
+    /// of their own do.
+    #[arg(long)]
+    apply_after: bool,
     /// A server setting for Regent's side, to see what it costs; may be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
     set: Vec<(String, String)>,
@@ -85,6 +89,10 @@ enum Disks {
 
 /// Measures everything, prints it and writes the report. Whether all was measured.
 pub(crate) async fn run(options: &LoadOptions) -> Result<bool> {
+    ensure!(
+        !options.apply_after || options.engine != EngineKind::Postgres,
+        "PostgreSQL's replicas apply alike on both sides: leave `--apply-after` out"
+    );
     install_logging();
     crate::sessions::allow_open_files()?;
     if options.disks == Disks::Memory {
@@ -174,9 +182,15 @@ async fn try_round(
     let mut runs = Vec::new();
     for side in &sides {
         let mut marks = stage.marks(side).await?;
+        if options.apply_after {
+            marks.hold().await?;
+        }
         sleep(PAUSE).await;
         let run = tool.run(side, work, clients, options.seconds).await;
         let run = run.with_context(|| format!("{} of {clients} clients on {}", work.name(), side.name))?;
+        if options.apply_after {
+            marks.release().await?;
+        }
         let behind = if work == Work::Reads { Duration::ZERO } else { marks.catch_up().await? };
         runs.push((side.name, run.applied(options.seconds, behind)));
     }

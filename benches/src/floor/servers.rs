@@ -20,14 +20,14 @@ use super::{LOOK, STEP};
 const OWNER: u32 = 999;
 
 /// Runs as root in namespaces of its own: the server's directory appears as `/regent`, and everything ends with its first
-/// process.
+/// process. Linux shares processors out among sessions first: each of Regent's servers has its own, so these have, too.
 const ENTER: &str = r#"set -e
 root=$1 dir=$2; shift 2
 mount --bind "$dir" "$root/regent"
 mkdir -p "$root/dev/shm"
 mount -t tmpfs -o mode=1777 floor "$root/dev/shm"
 mount -t proc proc "$root/proc"
-exec chroot --userspec=999:999 "$root" "$@""#;
+exec setsid chroot --userspec=999:999 "$root" "$@""#;
 
 /// What is asked for beyond the script's own settings.
 #[derive(Clone, Debug, Default)]

@@ -35,7 +35,7 @@ impl Balancer {
         fs::write(&file, text).with_context(|| format!("write {}", file.display()))?;
         let log = fs::File::create(cluster.base().join("logs/haproxy.log")).context("make HAProxy's log")?;
         let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "haproxy", "-db", "-f"]).arg(&file);
+        command.args(["--pdeathsig", "KILL", "setsid", "haproxy", "-db", "-f"]).arg(&file);
         command.stdin(Stdio::null()).stdout(log.try_clone().context("open HAProxy's log")?).stderr(log);
         Ok(Self { port, running: command.spawn().context("start HAProxy")? })
     }

@@ -55,6 +55,8 @@ pub(super) struct Cell {
 pub(super) struct Figures {
     engine: String,
     disks: &'static str,
+    /// Replicas applied after each run only.
+    apply_after: bool,
     /// Length of a run.
     seconds: u32,
     pub(super) results: Vec<Cell>,
@@ -171,8 +173,9 @@ impl Figures {
             Disks::Memory => "memory",
         };
         let conditions = Conditions { durability: "sync".to_owned(), members: 3, ..conditions };
-        let (engine, seconds) = (options.engine.to_string(), options.seconds);
-        Self { engine, disks, seconds, results: Vec::new(), missing: "the run was ended early".to_owned(), conditions }
+        let (engine, missing) = (options.engine.to_string(), "the run was ended early".to_owned());
+        let LoadOptions { apply_after, seconds, .. } = *options;
+        Self { engine, disks, apply_after, seconds, results: Vec::new(), missing, conditions }
     }
 
     /// The table for people, and under what conditions it was made.
@@ -186,10 +189,11 @@ impl Figures {
         }
         let Conditions { server, cores, cpu, kernel, build, load_before, .. } = &self.conditions;
         let disks = if self.disks == "memory" { "a disk in memory for each member" } else { "one disk for all members" };
+        let after = if self.apply_after { " · replicas apply after each run" } else { "" };
         let missing = if self.missing.is_empty() { String::new() } else { format!("\nNot all was measured: {}", self.missing) };
         format!(
             "{table}\nTransactions a second and their ratios, medians of the pairs (least to largest); applied: until both replicas had; µs: processor time of the proxy a \
-             transaction.\n{server} · runs of {} s · {disks} · {cores} x {cpu}, Linux {kernel}, load {load_before} before · {build} \
+             transaction.\n{server} · runs of {} s · {disks}{after} · {cores} x {cpu}, Linux {kernel}, load {load_before} before · {build} \
              build{missing}",
             self.seconds
         )

@@ -26,6 +26,22 @@ impl Marks {
         Ok(Self { primary, replicas })
     }
 
+    /// MySQL, MariaDB: the replicas go on receiving and acknowledging, and apply nothing to sysbench's table until [`Self::release`].
+    pub(super) async fn hold(&mut self) -> Result<()> {
+        self.on_replicas("LOCK TABLES sbtest1 READ").await
+    }
+
+    pub(super) async fn release(&mut self) -> Result<()> {
+        self.on_replicas("UNLOCK TABLES").await
+    }
+
+    async fn on_replicas(&mut self, sql: &'static str) -> Result<()> {
+        for replica in &mut self.replicas {
+            timeout(APPLIES, replica.execute(sql.to_owned())).await.context(sql)?.context(sql)?;
+        }
+        Ok(())
+    }
+
     /// Writes a row, and waits until all replicas show it; how long that took after its commit.
     pub(super) async fn catch_up(&mut self) -> Result<Duration> {
         let next = self.primary.number(COUNT, APPLIES).await? + 1;

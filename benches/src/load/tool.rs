@@ -16,8 +16,6 @@ use crate::footprint::cpu_time;
 const FILL: u32 = 1800;
 /// More than its own time no run takes, seconds.
 const GRACE: u32 = 60;
-/// More clients than this would leave no time to the agents, which share this program's session and so its turn on the processors.
-const CROWD: u32 = 100;
 
 /// What the clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -121,7 +119,6 @@ impl Tool {
             command.args([&format!("--time={seconds}"), "run"]);
             command
         };
-        let command = if clients > CROWD { apart(&command) } else { command };
         let cost = || side.proxy.as_ref().map(|proxy| cpu_time(proxy.pid, proxy.threads)).transpose();
         let before = cost()?;
         let text = finish(command).await?;
@@ -145,7 +142,7 @@ impl Tool {
     /// The program, ended when it hangs, and when this process ends.
     fn command(&self, side: &Side, limit: u32) -> Command {
         let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "timeout", "--foreground", "--kill-after=5", &limit.to_string()]);
+        command.args(["--pdeathsig", "KILL", "setsid", "timeout", "--foreground", "--kill-after=5", &limit.to_string()]);
         if let Some((root, program)) = &self.pgbench {
             command.arg("chroot").arg(root).arg(program).args(["--host=127.0.0.1", &format!("--port={}", side.port)]);
             command.arg(format!("--username={}", side.account.user));
@@ -155,14 +152,6 @@ impl Tool {
         }
         command
     }
-}
-
-/// The same in a session of its own.
-fn apart(command: &Command) -> Command {
-    let mut apart = Command::new("setsid");
-    apart.arg(command.get_program()).args(command.get_args());
-    apart.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    apart
 }
 
 /// Runs a program to its end; what it has printed.

@@ -415,7 +415,8 @@ fn commands(
         }
     };
     // However this process ends, what it started ends too.
-    let die_with_us: Vec<OsString> = ["setpriv", "--pdeathsig", "KILL"].map(OsString::from).to_vec();
+    // A session of its own gives each its share of the processors, as a container or a unit has it.
+    let die_with_us: Vec<OsString> = ["setsid", "setpriv", "--pdeathsig", "KILL"].map(OsString::from).to_vec();
     let disk = if disks { disk::enter(layout, member) } else { Vec::new() };
     let (user, mut dies) = (AGENT.to_string(), die_with_us.clone());
     if apart {
