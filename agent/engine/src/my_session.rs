@@ -18,8 +18,8 @@ mod text;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use sqlx::AssertSqlSafe;
 use sqlx::mysql::MySqlConnection;
+use sqlx::{AssertSqlSafe, Connection as _};
 use tokio::time::Instant;
 
 use crate::error::{EngineError, Fault};
@@ -61,7 +61,8 @@ pub(crate) struct Call {
 
 /// One connection.
 pub(crate) struct Session {
-    connection: MySqlConnection,
+    /// Taken only when the session is dropped.
+    connection: Option<MySqlConnection>,
     /// A statement is under way, or was when its future was dropped.
     busy: bool,
     used: Instant,
@@ -112,12 +113,12 @@ impl Session {
     /// The same for a statement that may fail behind its first rows: they are told, and how it ended.
     pub(crate) async fn rows_before_end(&mut self, call: &Call, sql: &str) -> (Vec<Row>, Result<(), SqlError>) {
         let mut rows = Vec::new();
-        if self.busy {
+        let Some(connection) = self.connection.as_mut().filter(|_| !self.busy) else {
             let given_up = call.error(Fault::Unreachable, "the connection was given up");
             return (rows, Err(SqlError { number: 0, error: given_up }));
-        }
+        };
         self.busy = true;
-        let mut statement = sqlx::raw_sql(AssertSqlSafe(sql)).fetch(&mut self.connection);
+        let mut statement = sqlx::raw_sql(AssertSqlSafe(sql)).fetch(connection);
         let read = async {
             while let Some(row) = statement.try_next().await? {
                 rows.push(Row::read(&row));
@@ -150,6 +151,16 @@ impl Session {
     /// Whether it must not be used again.
     pub(crate) fn is_broken(&self) -> bool {
         self.busy
+    }
+}
+
+/// A session that is merely closed counts as aborted, and MariaDB warns of each in its log: a line a second, of the probes alone.
+impl Drop for Session {
+    fn drop(&mut self) {
+        if let (false, Some(connection), Ok(runtime)) = (self.busy, self.connection.take(), tokio::runtime::Handle::try_current())
+        {
+            runtime.spawn(tokio::time::timeout(HANDSHAKE, connection.close()));
+        }
     }
 }
 

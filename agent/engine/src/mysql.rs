@@ -41,7 +41,7 @@ mod xa;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ use regent_core::{EngineKind, MemberId, Position, server_settings};
 use regent_supervisor::protocol::{Ask, Job, Start, StopMode};
 
 use crate::config::{Config, Secret, foreign_files};
-use crate::error::EngineError;
+use crate::error::{EngineError, Fault};
 use crate::examine::Heritage;
 use crate::host::Host;
 use crate::my_session::{Call, Kept, Lease, Target};
@@ -76,6 +76,8 @@ pub struct Mysql {
     probe: Kept,
     marker: Kept,
     client_port: Target,
+    /// Set where the server takes nobody there without TLS.
+    needs_tls: AtomicBool,
     admin_port: Target,
     logins: logins::Logins,
     /// A promotion left its channel behind; removed by the next call that is not urgent.
@@ -106,6 +108,7 @@ impl Mysql {
             unlogged: Kept::new(unlogged.clone()),
             probe: Kept::new(unlogged),
             marker: Kept::new(admin_port.clone()),
+            needs_tls: false.into(),
             client_port: Target::new("127.0.0.1", config.port, AGENT, &config.admin_password),
             admin_port,
             logins: logins::Logins::new(&config),
@@ -249,6 +252,20 @@ impl Engine for Mysql {
         let call = Call::new("open a connection", deadline);
         let mut session = self.client_port.connect(&call).await?;
         Ok(session.run(&call, "SELECT 1").await?)
+    }
+
+    /// A handshake of TLS is a sixth of all that an idle agent does, and the way is this machine's own.
+    async fn knock(&self, deadline: Duration) -> Result<(), EngineError> {
+        if !self.needs_tls.load(Ordering::Relaxed) {
+            let call = Call::new("open a connection", deadline);
+            match self.client_port.clone().without_tls().bare().connect(&call).await.map_err(EngineError::from) {
+                Err(error) if !matches!(error.fault, Fault::Timeout | Fault::Unreachable | Fault::TooManyConnections) => {
+                    self.needs_tls.store(true, Ordering::Relaxed);
+                }
+                ended => return ended.map(drop),
+            }
+        }
+        self.probe_connect(deadline).await
     }
 
     async fn probe_write(&self, deadline: Duration) -> Result<(), EngineError> {

@@ -105,7 +105,7 @@ impl Target {
             Err(_) => return Err(call.timed_out("no connection in time")),
             Ok(opened) => opened?,
         };
-        let mut session = Session { connection, busy: false, used: Instant::now() };
+        let mut session = Session { connection: Some(connection), busy: false, used: Instant::now() };
         session.run(call, &self.setup).await?;
         Ok(session)
     }

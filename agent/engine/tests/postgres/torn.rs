@@ -156,7 +156,8 @@ async fn a_replica_and_a_former_primary_follow_though_their_last_record_is_torn_
     sqlx::raw_sql("INSERT INTO t SELECT generate_series(1, 100000)").execute(&mut connection).await.expect("write beyond it");
     for follower in cluster.others().into_iter().map(|index| &cluster.members[index]) {
         follower.engine.admit_clients(true, LONG).await.expect("admit");
-        let has_all = async || Some(count(follower.port).await).filter(|rows| *rows == 100_000).ok_or("too few".to_owned());
+        let has_all =
+            async || Some(count(follower.port).await).filter(|rows| *rows == 100_000).ok_or_else(|| "too few".to_owned());
         until("all rows to be replayed", has_all).await;
     }
 }

@@ -15,11 +15,28 @@ const PROBE: Duration = Duration::from_millis(500);
 const EVENT: &str = "SELECT COUNT(*) FROM information_schema.events WHERE status = 'ENABLED' AND definer LIKE 'app@%' \
      AND sql_mode LIKE '%ANSI_QUOTES%' AND character_set_client = 'latin1'";
 
+/// People watch that figure, and MariaDB writes a warning for each.
+async fn probes_abort_no_connection(cluster: &Cluster) {
+    let mut admin = cluster.admin(0).await;
+    let version = "SELECT VERSION() LIKE '%MariaDB%'";
+    let schema = if number(&mut admin, version).await == 1 { "information_schema" } else { "performance_schema" };
+    let aborted =
+        format!("SELECT CAST(VARIABLE_VALUE AS SIGNED) FROM {schema}.global_status WHERE VARIABLE_NAME = 'Aborted_clients'");
+    let before = number(&mut admin, &aborted).await;
+    for _ in 0..10 {
+        cluster.engine(0).probe_connect(LONG).await.expect("a login");
+        cluster.engine(0).knock(LONG).await.expect("a new connection");
+    }
+    let more = number(&mut admin, &aborted).await - before;
+    assert!(more < 5, "{more} of 20 were aborted; only the test's own clients may be");
+}
+
 /// A backup's lock on a primary is told from an illness; a reader's lock on a replica keeps it from being appointed for a moment only;
 /// scheduled events go on after a change of primary.
 pub(crate) async fn work(recipe: &'static Recipe, test: &str) {
     let cluster = Cluster::serving(recipe, test, 2).await;
     cluster.semi_sync().await;
+    probes_abort_no_connection(&cluster).await;
     let (primary, replica) = (cluster.engine(0), cluster.engine(1));
     let mut app = cluster.client(0).await;
     let event = "SET sql_mode = 'ANSI_QUOTES', character_set_client = latin1; CREATE EVENT daily ON SCHEDULE EVERY 1 DAY DO DELETE FROM t WHERE id = 0";
