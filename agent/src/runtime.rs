@@ -16,6 +16,7 @@ mod changes;
 mod clients;
 mod copies;
 mod counts;
+mod crowd;
 pub(crate) mod cut;
 mod event;
 mod hand_on;

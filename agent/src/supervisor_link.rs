@@ -354,6 +354,7 @@ mod tests {
             takes_in: true,
             disowns: true,
             expects_spaces: true,
+            sees_crowds: true,
         })
     }
 

@@ -8,6 +8,17 @@ use tokio::time::{Instant, sleep_until};
 /// The agent's loops wake at multiples of the first of these that is no longer than their period.
 const BEATS: [Duration; 3] = [Duration::from_secs(1), Duration::from_millis(500), Duration::from_millis(100)];
 
+/// An instant at which all beats meet.
+static BEGUN: OnceLock<Instant> = OnceLock::new();
+
+/// Lets the agents of one cluster wake together, as far as their clocks agree: the leader hears all reports at once. Other clusters on the same
+/// machine have other instants.
+pub(super) fn agree(cluster: &str) {
+    let own = cluster.bytes().fold(0_u64, |sum, byte| (sum * 389 + u64::from(byte)) % 1000);
+    let past = Duration::from_millis((crate::clock::wall_ms() + own) % 1000);
+    BEGUN.get_or_init(|| Instant::now().checked_sub(past).unwrap_or_else(Instant::now));
+}
+
 /// Waits for about `period`, and wakes with the others.
 pub(super) async fn rest(period: Duration) {
     sleep_until(after(Instant::now(), period)).await;
@@ -15,7 +26,6 @@ pub(super) async fn rest(period: Duration) {
 
 /// The instant at which others wake that is closest to the end of a `period` that began at `from`; of a short one the end itself.
 pub(super) fn after(from: Instant, period: Duration) -> Instant {
-    static BEGUN: OnceLock<Instant> = OnceLock::new();
     let begun = *BEGUN.get_or_init(|| from);
     begun + end(from.saturating_duration_since(begun), period)
 }

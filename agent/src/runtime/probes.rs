@@ -3,13 +3,14 @@
 //! | probe | period | deadline | what it shows |
 //! | --- | --- | --- | --- |
 //! | status, on a kept connection | 200 ms; 500 ms while the server is idle and well | a third of the health budget | the server answers; position, stream |
-//! | a new connection; each fifth, and each after a failure, logs in | 1 s | the same | clients get in |
+//! | a new connection; each fifth, and each after a failure, is a whole login | 1 s | the same | clients get in |
 //! | a small durable write, on a primary | 1 s | the same | the disk works; waits for no replica |
 //! | a small durable write by the supervisor | 1 s | the same | the data volume has room and works, on replicas too |
 //! | attached replicas, on a primary | as the status, 25 ms after a promotion | the same | the sync set |
 //!
-//! On overrun a probe is late, never doubled: the next one starts when the last one has ended. News of the server wakes the cheap
-//! ones only: a new connection costs the server a handshake, which must not fall into the middle of a change of primary.
+//! A server that is only busy gets longer deadlines ([`super::crowd`]). On overrun a probe is late, never doubled: the next one starts when the last
+//! one has ended. News of the server wakes the cheap ones only: a new connection costs the server a handshake, which must not fall into the middle of a change
+//! of primary.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -72,10 +73,16 @@ impl Prober {
         tokio::spawn(self.clone().archive());
         tokio::spawn(self.clone().clients());
         tokio::spawn(self.clone().counts());
+        tokio::spawn(self.clone().crowd());
         tokio::spawn(self.attached());
     }
 
+    /// For an answer of the server.
     fn deadline(&self) -> Duration {
+        self.shared.crowd.deadline(self.usual_deadline())
+    }
+
+    pub(super) fn usual_deadline(&self) -> Duration {
         Duration::from_millis((self.state.borrow().settings.health_budget_ms / 3).max(50))
     }
 
@@ -179,7 +186,7 @@ impl Prober {
         self.engine.wire().is_outdated() || self.shared.outside.as_ref().is_some_and(super::stand_by::Known::has_moved)
     }
 
-    fn disk_works(&self) -> bool {
+    pub(super) fn disk_works(&self) -> bool {
         self.shared.disk_answers.load(Ordering::Relaxed) && self.shared.conditions.disk().is_none()
     }
 
@@ -209,11 +216,11 @@ impl Prober {
                 continue;
             }
             down = 0;
-            let mut probed = self.shared.host().ask(Ask::ProbeDisk, self.deadline()).await;
+            let mut probed = self.shared.host().ask(Ask::ProbeDisk, self.usual_deadline()).await;
             if matches!(&probed, Err(error) if error.fault == Fault::Tool) {
                 // A small file may be written just then, each second while a snapshot is cut. A disk that hangs still does.
                 sleep(AGAIN).await;
-                probed = self.shared.host().ask(Ask::ProbeDisk, self.deadline()).await;
+                probed = self.shared.host().ask(Ask::ProbeDisk, self.usual_deadline()).await;
             }
             // `Tool`: the probe before this one has not returned.
             let late = matches!(&probed, Err(error) if matches!(error.fault, Fault::Timeout | Fault::Tool));
@@ -314,6 +321,7 @@ impl Prober {
 
     async fn tell(&self, name: &'static str, begun: Instant, error: Option<&EngineError>) {
         let ms = begun.elapsed().as_secs_f64() * 1000.0;
+        self.shared.crowd.note(error);
         self.shared.conditions.note(Source::Probe(name), error);
         self.shared.conditions.note(Source::Account, error.filter(|error| self.is_shown_only(error)));
         let error = error.map(|error| (error.fault.as_str(), error.to_string()));

@@ -43,6 +43,7 @@ pub(crate) struct Shared {
     /// Changes whenever an operation begins or ends: a status that was asked before is void.
     pub(crate) generation: AtomicU64,
     pub(crate) probe_now: Notify,
+    pub(super) crowd: super::crowd::Crowd,
     /// See [`regent_core::member::Member::status_pace`].
     pub(crate) status_pace: watch::Sender<std::time::Duration>,
     /// Why the server ended last that nobody had stopped.

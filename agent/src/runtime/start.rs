@@ -49,6 +49,7 @@ const HELD_MAX: usize = 5_000;
 /// Runs an agent until it is asked to stop; what clients send is served on `traffic`.
 pub(crate) async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffic: &Handle) -> anyhow::Result<()> {
     let config = Arc::new(config);
+    super::beat::agree(&config.cluster);
     std::fs::create_dir_all(&config.directory).with_context(|| format!("cannot make {}", config.directory.display()))?;
     reserve::open(&config.directory);
     // Whatever else is wrong with the settings shows before a cluster is asked for anything.
@@ -212,6 +213,7 @@ fn share(config: &Config, place: &Place, in_pod: Option<&InPod>, events: mpsc::S
         volume: watch::Sender::default(),
         generation: AtomicU64::new(0),
         probe_now: Notify::new(),
+        crowd: super::crowd::Crowd::default(),
         status_pace: watch::Sender::new(regent_core::pace::LOOK),
         broken: watch::Sender::default(),
         outgrown: watch::Sender::default(),

@@ -20,6 +20,7 @@ mod account;
 pub mod binlog;
 mod clock;
 mod confine;
+mod crowd;
 mod daemon;
 mod data_dir;
 mod door;

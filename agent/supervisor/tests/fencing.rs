@@ -292,6 +292,19 @@ fn a_disk_probe_tells_how_long_it_took() {
     assert!(matches!(agent.ask(Ask::ProbeDisk), Ok(Done::Probed { us: 1.., free_bytes: 1.., size_bytes: 1.. })));
 }
 
+#[test]
+fn threads_that_stand_in_line_for_the_processors_are_a_crowd_and_those_that_sleep_are_none() {
+    let many = 8 * std::thread::available_parallelism().unwrap().get();
+    for (work, is_there) in [("sleep 3001.$1", false), ("nice -n 19 sh -c 'while :; do :; done'", true)] {
+        let world = World::new("auto", &format!("for n in $(seq {many}); do {work} & done\necho ready >&2\nwait\n"));
+        let mut agent = world.agent();
+        agent.start();
+        agent.wait_for_line(&world, "ready");
+        wait_for(work, || agent.ask(Ask::Crowd) == Ok(Done::Crowd { is_there }));
+        assert!(matches!(agent.ask(Ask::Kill), Ok(Done::Stopped(Some(_)))));
+    }
+}
+
 impl Agent {
     /// The server has written this.
     fn wait_for_line(&self, world: &World, line: &str) {

@@ -86,6 +86,8 @@ pub enum Input {
         /// The error in words, if it failed.
         error: Option<String>,
     },
+    /// The server's threads stand in line for the processors, and its disk works: probes that are late say little.
+    Crowded,
     /// The receiver is to be set up anew, for its password has changed.
     FollowAnew,
     /// The replicas that are attached to the serving server.

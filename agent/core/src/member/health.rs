@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use crate::time::Clocks;
 
+/// In a crowd a probe may fail for so many health budgets: threads that spin for ever look like one, too.
+const CROWD_PATIENCE: u32 = 16;
+
 /// The probes. Each alone stays green in a state in which the server is useless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProbeKind {
@@ -20,6 +23,8 @@ pub enum ProbeKind {
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     failing: BTreeMap<ProbeKind, Failing>,
+    /// When the server's threads were last seen to wait for processors, and the health budget, for which that counts.
+    crowded: Option<(Clocks, Duration)>,
 }
 
 #[derive(Clone, Debug)]
@@ -34,7 +39,18 @@ struct Failing {
 impl Health {
     /// Forgets everything: another run of the server, or another role.
     pub fn reset(&mut self) {
-        self.failing.clear();
+        *self = Self::default();
+    }
+
+    /// Notes that the server is busy, rather than hanging.
+    pub fn crowded(&mut self, now: Clocks, budget: Duration) {
+        self.crowded = Some((now, budget));
+    }
+
+    /// How long probes may fail because of a crowd; `None` while there is none.
+    #[must_use]
+    pub fn crowd_patience(&self, now: Clocks) -> Option<Duration> {
+        self.crowded.filter(|(at, budget)| now.at_most_since(*at) <= *budget).map(|(_, budget)| budget * CROWD_PATIENCE)
     }
 
     /// Notes one result, and how long the probe `took`.
@@ -49,9 +65,10 @@ impl Health {
     }
 
     /// A probe that has failed for longer than `budget`, again and again, with its last error. One that was late once, because a
-    /// disk was busy for a moment, is none.
+    /// disk was busy for a moment, is none; in a crowd they have longer.
     #[must_use]
     pub fn overdue(&self, now: Clocks, budget: Duration) -> Option<String> {
+        let budget = budget.max(self.crowd_patience(now).unwrap_or_default());
         self.failing.iter().find_map(|(kind, failing)| {
             let (told, took) = failing.since;
             let overdue = now.at_least_since(told) + took > budget;
@@ -127,5 +144,17 @@ mod tests {
         assert_eq!(health.overdue(at(2600), BUDGET), None);
         health.note(ProbeKind::Write, at(2700), Duration::from_millis(200), None);
         assert_eq!(health.overdue(at(9000), BUDGET), None);
+    }
+
+    #[test]
+    fn a_crowd_is_given_time_while_it_lasts_but_not_for_ever() {
+        let mut health = Health::default();
+        late(&mut health, ProbeKind::Kept, 500);
+        health.crowded(at(5000), BUDGET);
+        assert_eq!(health.overdue(at(6500), BUDGET), None);
+        assert!(health.overdue(at(6501), BUDGET).is_some(), "it is gone, and the server does not answer still");
+        health.crowded(at(23_900), BUDGET);
+        assert_eq!(health.overdue(at(24_000), BUDGET), None);
+        assert!(health.overdue(at(24_001), BUDGET).is_some());
     }
 }

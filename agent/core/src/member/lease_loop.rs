@@ -44,6 +44,15 @@ impl Member {
         self.out.push_back(Output::Renew(Box::new(renew)));
     }
 
+    /// An idle member reports with the last look at its server before the report is due: that is fresher, and spares a wake-up.
+    pub(super) fn renew_with_status(&mut self, now: Clocks) {
+        let (interval, pace) = (self.state.settings.renew_interval(), self.status_pace(now));
+        let is_last = |since: Duration| since + pace > interval + interval / 10;
+        if pace > crate::pace::LOOK && self.last_renew.is_some_and(|last| is_last(now.at_least_since(last))) {
+            self.last_renew = None;
+        }
+    }
+
     pub(super) fn renewed(&mut self, now: Clocks, reply: RenewReply) {
         self.answered = Some(now);
         match reply {

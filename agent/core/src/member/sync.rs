@@ -273,7 +273,8 @@ impl Member {
             self.sync.too_few_since = None;
             return;
         }
-        if self.sync.polled.is_some_and(|at| now.at_least_since(at) > FRESH) {
+        let fresh = FRESH.max(self.health.crowd_patience(now).unwrap_or_default());
+        if self.sync.polled.is_some_and(|at| now.at_least_since(at) > fresh) {
             self.sync.attached.clear(); // A poll that fails proves nobody attached.
         }
         let polled = self.sync.polled.is_some();

@@ -3,6 +3,7 @@
 use super::{Input, Member, Server};
 use crate::message::NoticeKind;
 use crate::time::Clocks;
+use std::time::Duration;
 
 // === impl Member ===
 
@@ -32,8 +33,12 @@ impl Member {
             Input::Serves(successor) => self.serves(successor),
             Input::SyncOpDone { id, outcome } => self.sync_op_done(now, id, outcome),
             Input::Armed { epoch, deadline, ok } => self.armed(epoch, deadline, ok),
-            Input::Status(facts) => self.take_status(now, *facts),
+            Input::Status(facts) => {
+                self.take_status(now, *facts);
+                self.renew_with_status(now);
+            }
             Input::Probed { kind, took, error } => self.probed(now, kind, took, error),
+            Input::Crowded => self.health.crowded(now, Duration::from_millis(self.state.settings.health_budget_ms)),
             Input::Attached(replicas) => self.sync.attached(now, replicas),
             Input::Persisted { seq } => {
                 self.persisted = self.persisted.max(seq);

@@ -16,7 +16,7 @@ use super::support::{
 
 variants!(INPUTS, input_name, Input: Tick State SupervisorUp SupervisorDown Dying Exited NotRunning Order OpDone Serves SyncOpDone Armed
     Status Probed Attached Persisted Renewed Leader Proposed Leave Reinit Unusable Differs
-    FollowAnew);
+    FollowAnew Crowded);
 variants!(OUTPUTS, output_name, Output: Persist Op Supersede SyncOp Arm Disarm Kill Renew Notice Answer Propose Announce Done);
 variants!(ORDERS, order_name, Order: Freeze Follow Promote Initialise Demote);
 
@@ -326,6 +326,17 @@ const ROWS: &[Row] = &[
             )
         },
         then: |output| matches!(output, Output::Kill { reason } if reason.contains("unhealthy: write probe fails: disk")),
+    },
+    Row {
+        what: "a primary whose threads wait for processors keeps asking for its lease, though it is late",
+        given: || {
+            let mut b = promoted();
+            b.step(Input::Crowded);
+            b.step(Input::Probed { kind: ProbeKind::Write, took: Duration::from_millis(550), error: Some("timeout".to_owned()) });
+            b.now += 200;
+            (b, Input::Crowded)
+        },
+        then: |output| matches!(output, Output::Renew(renew) if renew.lease_for.is_some()),
     },
     Row {
         what: "a new primary lets in whom its predecessor may have locked out",

@@ -52,6 +52,22 @@ fn a_server_is_looked_at_seldom_only_while_it_is_idle_and_well() {
     assert!(silent_ms < Some(200), "the time between two looks is told as silence: {silent_ms:?}");
 }
 
+#[test]
+fn an_idle_member_reports_with_each_look_at_its_server_and_no_more_often() {
+    let mut state = serving();
+    state.settings = Settings::default();
+    let mut b = Machine::start(Record::default(), &state);
+    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("it follows");
+    b.step(Input::OpDone { id, outcome: OpOutcome::Done });
+    let receiver = Some(Receiver { connected: true, silent_ms: 0, receives: false });
+    let reports = [1, 300, 490, 490, 10].map(|pause| {
+        b.now += pause;
+        let outputs = b.step(Input::Status(Box::new(ServerFacts { receiver, open: true, writable: false, ..facts(5) })));
+        outputs.iter().any(|output| matches!(output, regent_core::member::Output::Renew(_)))
+    });
+    assert_eq!(reports[1..], [true, true, true, false]);
+}
+
 /// A renews until `last`; the coordinator looks at the clocks as often as it asks for. When it begins to freeze, and how often it
 /// looked until `last`.
 fn frozen_at(last: u64) -> Option<(u64, u32)> {

@@ -184,6 +184,7 @@ impl Host for TestHost {
                     Ok(Done::Ok)
                 }
                 Ask::ProbeDisk => Ok(Done::Probed { us: 100, free_bytes: 1 << 30, size_bytes: 0 }),
+                Ask::Crowd => Ok(Done::Crowd { is_there: false }),
                 Ask::Claim { .. } => Ok(Done::Ok),
                 Ask::MendWal => self.mend_wal(),
                 Ask::PassTimelines { next, archive, withdraw } => {
@@ -212,6 +213,7 @@ impl Host for TestHost {
                     takes_in: true,
                     disowns: true,
                     expects_spaces: true,
+                    sees_crowds: true,
                 })),
                 Ask::Arm { .. } | Ask::Disarm { .. } | Ask::Exit => Ok(Done::Ok),
             }

@@ -80,6 +80,7 @@ impl Daemon {
                 Ok(Some(Done::Ok))
             }
             Ask::Listen => self.running().map(|server| Some(Done::Said { words: server.tail.text() })),
+            Ask::Crowd => Ok(Some(Done::Crowd { is_there: crate::crowd::is_there() })),
             Ask::Exit => self.exit(ticket),
         }
     }
@@ -115,6 +116,7 @@ impl Daemon {
             takes_in: true,
             disowns: true,
             expects_spaces: true,
+            sees_crowds: true,
         }))
     }
 

@@ -91,6 +91,11 @@ pub enum Done {
         /// The last 2 KiB of its standard error.
         words: String,
     },
+    /// To `Crowd`.
+    Crowd {
+        /// At this instant.
+        is_there: bool,
+    },
     /// To `Run(TakeIn)`: there is nothing to take in.
     Absent,
     /// To all others.
@@ -118,6 +123,9 @@ pub struct Hello {
     /// The same of [`super::Job::ExpectSpaces`].
     #[serde(default)]
     pub expects_spaces: bool,
+    /// The same of [`super::Ask::Crowd`].
+    #[serde(default)]
+    pub sees_crowds: bool,
     /// Whether the mark of another cluster ([`super::Ask::Claim`]) does not stay in data that were copied or rewound; an older one leaves it.
     #[serde(default)]
     pub disowns: bool,

@@ -1,0 +1,81 @@
+//! A server that answers late because its clients' work stands in line for the processors. It does not hang, and its successor would get the
+//! same clients: it is given time.
+//!
+//! ```text
+//!   a probe is late ─► the supervisor looks at the server's threads ─► a crowd: the member is told, probes wait longer
+//!                      again and again, until there has been none for a health budget
+//! ```
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use regent_core::member::Input;
+use regent_engine::{EngineError, Fault};
+use regent_supervisor::protocol::{Ask, Done, PROTOCOL_VERSION};
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::Event;
+use super::probes::Prober;
+
+/// Probes wait so many times as long in a crowd.
+const LONGER: u32 = 8;
+/// A crowd is gone after so many looks without it: a health budget.
+const LOOKS: u32 = 3;
+
+/// What the probes know of it.
+#[derive(Debug, Default)]
+pub(crate) struct Crowd {
+    late: Notify,
+    is_there: AtomicBool,
+}
+
+// === impl Crowd ===
+
+impl Crowd {
+    /// A probe has ended.
+    pub(super) fn note(&self, error: Option<&EngineError>) {
+        if error.is_some_and(|error| error.fault == Fault::Timeout) {
+            self.late.notify_one();
+        }
+    }
+
+    /// For a probe of the server, whose deadline is `usual`.
+    pub(super) fn deadline(&self, usual: Duration) -> Duration {
+        if self.is_there.load(Ordering::Relaxed) { usual * LONGER } else { usual }
+    }
+}
+
+// === impl Prober ===
+
+impl Prober {
+    pub(super) async fn crowd(self) {
+        let crowd = &self.shared.crowd;
+        loop {
+            crowd.late.notified().await;
+            let mut without = 0;
+            while without < LOOKS {
+                without += 1;
+                // Readers may be a crowd while writers wait for a disk.
+                if self.disk_works() && self.sees_crowd().await {
+                    without = 0;
+                    self.shared.send(Event::Member(Box::new(Input::Crowded))).await;
+                    if !crowd.is_there.swap(true, Ordering::Relaxed) {
+                        tracing::warn!("The server answers late, for its threads wait for processors: it is given more time");
+                    }
+                }
+                sleep(self.usual_deadline()).await;
+            }
+            if crowd.is_there.swap(false, Ordering::Relaxed) {
+                tracing::info!("The server's threads wait for processors no more");
+            }
+        }
+    }
+
+    async fn sees_crowd(&self) -> bool {
+        let ask = async |what| self.shared.host().ask(what, self.usual_deadline()).await;
+        let hello = ask(Ask::Hello { version: PROTOCOL_VERSION, pass: String::new() }).await;
+        matches!(hello, Ok(Done::Hello(hello)) if hello.sees_crowds)
+            && ask(Ask::Crowd).await == Ok(Done::Crowd { is_there: true })
+    }
+}
