@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   a probe is late ─► the supervisor looks at the server's threads ─► a crowd: the member is told, probes wait longer
-//!                      again and again, until there has been none for a health budget
+//!                      again and again, until there has been none for two health budgets
 //! ```
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,8 +20,10 @@ use super::probes::Prober;
 
 /// Probes wait so many times as long in a crowd.
 const LONGER: u32 = 8;
-/// A crowd is gone after so many looks without it: a health budget.
-const LOOKS: u32 = 3;
+/// But a write must be waiting still when it is given up, or nobody can tell whether that was for a lock: sessions wait 2 s for one.
+const LONGEST_WRITE: Duration = Duration::from_millis(1500);
+/// A crowd is gone after so many looks without it: two health budgets.
+const LOOKS: u32 = 6;
 
 /// What the probes know of it.
 #[derive(Debug, Default)]
@@ -43,6 +45,11 @@ impl Crowd {
     /// For a probe of the server, whose deadline is `usual`.
     pub(super) fn deadline(&self, usual: Duration) -> Duration {
         if self.is_there.load(Ordering::Relaxed) { usual * LONGER } else { usual }
+    }
+
+    /// The same for the write.
+    pub(super) fn deadline_of_write(&self, usual: Duration) -> Duration {
+        self.deadline(usual).min(LONGEST_WRITE).max(usual)
     }
 }
 

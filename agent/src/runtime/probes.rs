@@ -149,10 +149,12 @@ impl Prober {
             let begun = Instant::now();
             let result = match kind {
                 // A server may hold a commit until there is room, and write its own tables all the same.
-                ProbeKind::Write => match self.engine.probe_write(self.deadline()).await {
-                    Ok(()) => self.shared.conditions.disk().map_or(Ok(()), Err),
-                    failed => failed,
-                },
+                ProbeKind::Write => {
+                    match self.engine.probe_write(self.shared.crowd.deadline_of_write(self.usual_deadline())).await {
+                        Ok(()) => self.shared.conditions.disk().map_or(Ok(()), Err),
+                        failed => failed,
+                    }
+                }
                 _ if knocks > 0 => self.engine.knock(self.deadline()).await,
                 _ => self.engine.probe_connect(self.deadline()).await,
             };

@@ -7,6 +7,8 @@ use crate::time::Clocks;
 
 /// In a crowd a probe may fail for so many health budgets: threads that spin for ever look like one, too.
 const CROWD_PATIENCE: u32 = 16;
+/// One that was seen counts for so many: some looks fail, or find the threads waiting for something else.
+const CROWD_LASTS: u32 = 2;
 
 /// The probes. Each alone stays green in a state in which the server is useless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,7 +25,7 @@ pub enum ProbeKind {
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     failing: BTreeMap<ProbeKind, Failing>,
-    /// When the server's threads were last seen to wait for processors, and the health budget, for which that counts.
+    /// When the server's threads were last seen to wait for processors, and the health budget.
     crowded: Option<(Clocks, Duration)>,
 }
 
@@ -50,7 +52,15 @@ impl Health {
     /// How long probes may fail because of a crowd; `None` while there is none.
     #[must_use]
     pub fn crowd_patience(&self, now: Clocks) -> Option<Duration> {
-        self.crowded.filter(|(at, budget)| now.at_most_since(*at) <= *budget).map(|(_, budget)| budget * CROWD_PATIENCE)
+        self.crowded
+            .filter(|(at, budget)| now.at_most_since(*at) <= *budget * CROWD_LASTS)
+            .map(|(_, budget)| budget * CROWD_PATIENCE)
+    }
+
+    /// Whether a probe may be waiting for long, as it does in a crowd: that none has failed says little then.
+    #[must_use]
+    pub fn may_wait_long(&self, now: Clocks) -> bool {
+        self.crowded.is_some_and(|(at, budget)| now.at_least_since(at) <= budget * CROWD_PATIENCE)
     }
 
     /// Notes one result, and how long the probe `took`.
@@ -151,8 +161,8 @@ mod tests {
         let mut health = Health::default();
         late(&mut health, ProbeKind::Kept, 500);
         health.crowded(at(5000), BUDGET);
-        assert_eq!(health.overdue(at(6500), BUDGET), None);
-        assert!(health.overdue(at(6501), BUDGET).is_some(), "it is gone, and the server does not answer still");
+        assert_eq!(health.overdue(at(8000), BUDGET), None);
+        assert!(health.overdue(at(8001), BUDGET).is_some(), "it is gone, and the server does not answer still");
         health.crowded(at(23_900), BUDGET);
         assert_eq!(health.overdue(at(24_000), BUDGET), None);
         assert!(health.overdue(at(24_001), BUDGET).is_some());

@@ -267,7 +267,8 @@ impl Member {
         }
         self.propose_again(now);
         self.measure_replicas();
-        if self.health.hangs() {
+        let silent = self.status.as_ref().is_some_and(|(at, _)| now.at_least_since(*at) > FRESH / 2);
+        if self.health.hangs() || (silent && self.health.may_wait_long(now)) {
             // It says nothing of its replicas, and could not be told to wait for none. Whoever degraded for it would keep complete
             // replicas from taking over.
             self.sync.too_few_since = None;

@@ -101,15 +101,26 @@ fn a_large_transaction_on_its_way_to_a_replica_costs_no_second_copy() {
 /// With a long health budget it would have been the last one to hold the data, by its own word.
 #[test]
 fn a_primary_that_hangs_does_not_say_that_nobody_else_has_the_data() {
+    let error = || Some("timeout".to_owned());
+    keeps_its_sync_set(60_000, |_| Input::Probed { kind: ProbeKind::Kept, took: Duration::from_millis(500), error: error() });
+}
+
+/// Its probes wait for long, and none has failed yet.
+#[test]
+fn nor_does_one_that_hangs_after_its_threads_have_waited_for_processors() {
+    keeps_its_sync_set(2000, |round| if round == 0 { Input::Crowded } else { Input::Tick });
+}
+
+/// For half a minute in which nothing is heard of the server but `news`.
+fn keeps_its_sync_set(budget_ms: u64, news: impl Fn(u32) -> Input) {
     let mut b = promoted();
     let mut state = state();
-    state.settings.health_budget_ms = 60_000;
+    state.settings.health_budget_ms = budget_ms;
     b.step(Input::State(Arc::new(state)));
     assert!(!(0..10).any(|_| stands(&mut b, &both(true), Ok(()))));
-    for _ in 0..60 {
+    for round in 0..60 {
         b.now += 500;
-        let error = Some("timeout".to_owned());
-        let mut outputs = b.step(Input::Probed { kind: ProbeKind::Kept, took: Duration::from_millis(500), error });
+        let mut outputs = b.step(news(round));
         outputs.extend(b.step(Input::Tick));
         if let Some(request) = renewal(&outputs) {
             let peers = both(false).to_vec();
