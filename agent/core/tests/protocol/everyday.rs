@@ -108,7 +108,11 @@ fn a_primary_that_hangs_does_not_say_that_nobody_else_has_the_data() {
 /// Its probes wait for long, and none has failed yet.
 #[test]
 fn nor_does_one_that_hangs_after_its_threads_have_waited_for_processors() {
-    keeps_its_sync_set(2000, |round| if round == 0 { Input::Crowded } else { Input::Tick });
+    keeps_its_sync_set(2000, |round| match round {
+        0 => Input::Status(Box::new(facts(10))),
+        1 => Input::Crowded,
+        _ => Input::Tick,
+    });
 }
 
 /// For half a minute in which nothing is heard of the server but `news`.
