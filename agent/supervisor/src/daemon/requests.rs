@@ -80,7 +80,7 @@ impl Daemon {
                 Ok(Some(Done::Ok))
             }
             Ask::Listen => self.running().map(|server| Some(Done::Said { words: server.tail.text() })),
-            Ask::Crowd => Ok(Some(Done::Crowd { is_there: crate::crowd::is_there() })),
+            Ask::Crowd => self.running().map(|server| Some(Done::Crowd { is_there: crate::crowd::is_there(server.pid) })),
             Ask::Exit => self.exit(ticket),
         }
     }

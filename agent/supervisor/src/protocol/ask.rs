@@ -81,7 +81,7 @@ pub enum Ask {
     Reload,
     /// Asks what the server has said last: [`super::Done::Said`]. Refused while none runs.
     Listen,
-    /// Asks whether far more of the server's threads could run than there are processors: [`super::Done::Crowd`].
+    /// Asks whether far more of the server's threads could run than there are processors: [`super::Done::Crowd`]. Refused while none runs.
     Crowd,
     /// Stops the supervisor itself: refused while the server runs.
     Exit,
