@@ -23,7 +23,7 @@ impl Member {
         let unasked = u64::try_from(self.status_pace(now).saturating_sub(crate::pace::LOOK).as_millis()).unwrap_or(0);
         let running = matches!(self.server, Server::Up(_));
         Report {
-            server: self.server_status(),
+            server: self.server_status(now),
             role: self.role(),
             epoch: self.record.newest,
             vacated: self.vacated_durable,

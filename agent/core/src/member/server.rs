@@ -75,7 +75,7 @@ impl Member {
         }
     }
 
-    pub(crate) fn server_status(&self) -> ServerStatus {
+    pub(crate) fn server_status(&self, now: Clocks) -> ServerStatus {
         if self.config.witness {
             return ServerStatus::Witness;
         }
@@ -84,6 +84,8 @@ impl Member {
             (_, Some(Op::Start | Op::EndRecovery | Op::Initialise | Op::TakeIn { .. })) => ServerStatus::Starting,
             (Server::Unknown, _) => ServerStatus::Unknown,
             (Server::Down { .. }, _) => ServerStatus::Stopped,
+            // It stays primary, and a balancer that is told otherwise ends all sessions.
+            (Server::Up(What::Serving(_)), _) if self.health.crowd_patience(now).is_some() => ServerStatus::Running,
             (Server::Up(_), _) if self.health.is_failing() => ServerStatus::Unhealthy,
             (Server::Up(_), _) => ServerStatus::Running,
         }

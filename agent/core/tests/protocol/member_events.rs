@@ -328,7 +328,7 @@ const ROWS: &[Row] = &[
         then: |output| matches!(output, Output::Kill { reason } if reason.contains("unhealthy: write probe fails: disk")),
     },
     Row {
-        what: "a primary whose threads wait for processors keeps asking for its lease, though it is late",
+        what: "a primary whose threads wait for processors asks for its lease and says that it runs, though it is late",
         given: || {
             let mut b = promoted();
             b.step(Input::Crowded);
@@ -336,7 +336,10 @@ const ROWS: &[Row] = &[
             b.now += 200;
             (b, Input::Crowded)
         },
-        then: |output| matches!(output, Output::Renew(renew) if renew.lease_for.is_some()),
+        then: |output| {
+            let runs = regent_core::message::ServerStatus::Running;
+            matches!(output, Output::Renew(renew) if renew.lease_for.is_some() && renew.report.server == runs)
+        },
     },
     Row {
         what: "a new primary lets in whom its predecessor may have locked out",
