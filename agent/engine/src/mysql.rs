@@ -254,7 +254,7 @@ impl Engine for Mysql {
         Ok(session.run(&call, "SELECT 1").await?)
     }
 
-    /// A handshake of TLS is a sixth of all that an idle agent does, and the way is this machine's own.
+    /// Without a handshake of TLS, which an idle agent would pay each second: the way is this machine's own.
     async fn knock(&self, deadline: Duration) -> Result<(), EngineError> {
         if !self.needs_tls.load(Ordering::Relaxed) {
             let call = Call::new("open a connection", deadline);

@@ -16,7 +16,7 @@ const LEAST: usize = 8;
 /// No more are looked at.
 const LOOKED_AT: usize = 10_000;
 
-/// Of the threads of `server` and its children, the newest first, at this instant. Processors are those that affinity and quota give.
+/// Of the children of `server`, the newest first, and its threads, at this instant. Processors are those that affinity and quota give.
 pub(crate) fn is_there(server: Pid) -> bool {
     if !proc_fs::is_ours() {
         return false;

@@ -1,9 +1,10 @@
 //! Each event goes to the part that it concerns.
 
+use std::time::Duration;
+
 use super::{Input, Member, Server};
 use crate::message::NoticeKind;
 use crate::time::Clocks;
-use std::time::Duration;
 
 // === impl Member ===
 

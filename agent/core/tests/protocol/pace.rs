@@ -30,15 +30,24 @@ fn a_replica_at_rest_is_woken_seldom_and_renews_on_time() {
     assert!(u128::from(late) <= (interval + TICK).as_millis(), "{late} ms between two renewals, {interval:?} is the rule");
 }
 
-#[test]
-fn a_server_is_looked_at_seldom_only_while_it_is_idle_and_well() {
+/// B follows A, with the default settings.
+fn following() -> Machine {
     let mut state = serving();
     state.settings = Settings::default();
     let mut b = Machine::start(Record::default(), &state);
     let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("it follows");
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
+    b
+}
+
+fn streams(count: u64) -> ServerFacts {
     let receiver = Some(Receiver { connected: true, silent_ms: 0, receives: false });
-    let streams = |count| ServerFacts { receiver, open: true, writable: false, ..facts(count) };
+    ServerFacts { receiver, open: true, writable: false, ..facts(count) }
+}
+
+#[test]
+fn a_server_is_looked_at_seldom_only_while_it_is_idle_and_well() {
+    let mut b = following();
     let mut pace = |facts| {
         b.step(Input::Status(Box::new(facts)));
         b.member.status_pace(at(b.now))
@@ -54,15 +63,10 @@ fn a_server_is_looked_at_seldom_only_while_it_is_idle_and_well() {
 
 #[test]
 fn an_idle_member_reports_with_each_look_at_its_server_and_no_more_often() {
-    let mut state = serving();
-    state.settings = Settings::default();
-    let mut b = Machine::start(Record::default(), &state);
-    let (id, _) = op(&b.order(follow(ballot(2, 1), Epoch(1), A))).expect("it follows");
-    b.step(Input::OpDone { id, outcome: OpOutcome::Done });
-    let receiver = Some(Receiver { connected: true, silent_ms: 0, receives: false });
+    let mut b = following();
     let reports = [1, 300, 490, 490, 10].map(|pause| {
         b.now += pause;
-        let outputs = b.step(Input::Status(Box::new(ServerFacts { receiver, open: true, writable: false, ..facts(5) })));
+        let outputs = b.step(Input::Status(Box::new(streams(5))));
         outputs.iter().any(|output| matches!(output, regent_core::member::Output::Renew(_)))
     });
     assert_eq!(reports[1..], [true, true, true, false]);
