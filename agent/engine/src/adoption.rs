@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use regent_supervisor::protocol::{Ask, Done, Hello, PROTOCOL_VERSION, StopMode};
+use regent_supervisor::protocol::{Ask, Done, Hello, StopMode};
 
 use crate::Engine;
 use crate::error::{EngineError, Fault, last_lines};
@@ -62,9 +62,7 @@ pub(crate) async fn stop(engine: &dyn Engine, host: &dyn Host, doing: &'static s
 }
 
 async fn last_words(host: &dyn Host) -> String {
-    let Ok(Done::Hello(Hello { last_exit: Some(exit), .. })) =
-        host.ask(Ask::Hello { version: PROTOCOL_VERSION, pass: String::new() }, ANSWER).await
-    else {
+    let Ok(Done::Hello(Hello { last_exit: Some(exit), .. })) = host.ask(Ask::hello(), ANSWER).await else {
         return "its log has the reason".to_owned();
     };
     let cause = exit.tail.lines().find(|line| CAUSES.iter().any(|cause| line.contains(cause)) && !line.contains("Aborting"));

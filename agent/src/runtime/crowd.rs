@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use regent_core::member::Input;
 use regent_engine::{EngineError, Fault};
-use regent_supervisor::protocol::{Ask, Done, PROTOCOL_VERSION};
+use regent_supervisor::protocol::{Ask, Done};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -81,7 +81,7 @@ impl Prober {
 
     async fn sees_crowd(&self) -> bool {
         let ask = async |what| self.shared.host().ask(what, self.usual_deadline()).await;
-        let hello = ask(Ask::Hello { version: PROTOCOL_VERSION, pass: String::new() }).await;
+        let hello = ask(Ask::hello()).await;
         matches!(hello, Ok(Done::Hello(hello)) if hello.sees_crowds)
             && ask(Ask::Crowd).await == Ok(Done::Crowd { is_there: true })
     }

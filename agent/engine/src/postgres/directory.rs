@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use regent_core::position::{Lsn, WalPosition};
 use regent_core::{MemberId, Position};
-use regent_supervisor::protocol::{Ask, Done, FileContent, Hello, Job, PROTOCOL_VERSION, StopMode, Tool};
+use regent_supervisor::protocol::{Ask, Done, FileContent, Hello, Job, StopMode, Tool};
 
 use super::copy_slot::{COPY_SLOT, drop_slots, why_it_ended};
 use super::copy_watch::{Reads, watch};
@@ -377,7 +377,7 @@ pub(super) async fn connect_when_up<'t>(host: &dyn Host, target: &'t Target) -> 
 
 /// Why the last server ended, in its own words.
 async fn last_words(host: &dyn Host) -> String {
-    let hello = ask(host, Ask::Hello { version: PROTOCOL_VERSION, pass: String::new() }, ANSWER).await;
+    let hello = ask(host, Ask::hello(), ANSWER).await;
     let Ok(Done::Hello(Hello { last_exit: Some(exit), .. })) = hello else { return "its log has the reason".to_owned() };
     let why = exit.tail.lines().find(|line| line.contains("could not bind") || line.contains("FATAL: "));
     why.map_or_else(|| last_lines(&exit.tail, 1), str::to_owned)

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use regent_supervisor::homes;
-use regent_supervisor::protocol::{Ask, Done, Job, PROTOCOL_VERSION};
+use regent_supervisor::protocol::{Ask, Done, Job};
 
 use super::directory::ask;
 use super::session::{Call, Lease, Target};
@@ -61,7 +61,7 @@ async fn coming(donor: &Target) -> Result<Vec<(String, String)>, EngineError> {
 }
 
 async fn is_known(host: &dyn Host) -> Result<bool, EngineError> {
-    let hello = ask(host, Ask::Hello { version: PROTOCOL_VERSION, pass: String::new() }, ANSWER).await?;
+    let hello = ask(host, Ask::hello(), ANSWER).await?;
     Ok(matches!(hello, Done::Hello(hello) if hello.expects_spaces))
 }
 

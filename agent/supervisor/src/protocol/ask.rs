@@ -98,3 +98,13 @@ pub enum StopMode {
     /// SIGQUIT: PostgreSQL's immediate stop.
     Immediate,
 }
+
+// === impl Ask ===
+
+impl Ask {
+    /// On a connection that stands: what the supervisor can do, and how its last server ended.
+    #[must_use]
+    pub fn hello() -> Self {
+        Self::Hello { version: super::PROTOCOL_VERSION, pass: String::new() }
+    }
+}
