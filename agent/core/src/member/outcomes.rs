@@ -204,7 +204,10 @@ impl Member {
         let began_at = self.state.primary.as_ref().and_then(|primary| primary.began_at.as_ref());
         self.reclone.discards = began_at.zip(held).and_then(|(began_at, held)| began_at.missing_from(held));
         self.reclone.parted = true;
-        self.reclone.wanted = Some(reason);
+        if self.reclone.wanted.replace(reason).is_none() {
+            // Nothing is mended before the primary has heard of it.
+            self.last_renew = None;
+        }
     }
 
     fn recloned(&mut self, now: Clocks, rewind: bool, outcome: OpOutcome) {

@@ -102,6 +102,8 @@ const DEFAULTS: &[&str] = &[
     "max_wal_size = 1GB",
     "wal_keep_size = 1GB",
     "hot_standby_feedback = on",
+    // After a crash or a rewind: once for each volume, and not for each file.
+    "recovery_init_sync_method = syncfs",
     "max_standby_streaming_delay = 5s",
     "tcp_keepalives_idle = 5",
     "tcp_keepalives_interval = 2",
