@@ -49,6 +49,10 @@ impl<B: Backend + 'static> Backend for AtHome<B> {
         self.backend.cluster()
     }
 
+    fn glance(&self) -> ClusterView {
+        self.backend.glance()
+    }
+
     async fn told_cluster(&self) -> ClusterView {
         let told = self.run(|backend| async move { backend.told_cluster().await }).await;
         told.unwrap_or_else(|| self.cluster())

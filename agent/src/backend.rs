@@ -128,6 +128,12 @@ impl Backend for AgentBackend {
 
     fn cluster(&self) -> ClusterView {
         self.shared.cluster_wanted.store(clock::wall_ms(), Ordering::Relaxed);
+        let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+        ClusterView { history: state.history.iter().cloned().collect(), ..self.shot().1.clone() }
+    }
+
+    fn glance(&self) -> ClusterView {
+        self.shared.cluster_glanced.store(clock::wall_ms(), Ordering::Relaxed);
         self.shot().1.clone()
     }
 

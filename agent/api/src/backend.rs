@@ -16,6 +16,11 @@ pub trait Backend: Send + Sync {
     /// The cluster as this agent knows it.
     fn cluster(&self) -> ClusterView;
 
+    /// The same for probes and scrapes, which never end: the history may be left out, and what is known of other members may be older.
+    fn glance(&self) -> ClusterView {
+        self.cluster()
+    }
+
     /// The same for somebody who looks at it: waits a moment where the leader must be asked first.
     async fn told_cluster(&self) -> ClusterView {
         self.cluster()

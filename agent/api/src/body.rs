@@ -22,8 +22,11 @@ pub(crate) fn reply(status: StatusCode, media: &'static str, content: impl Into<
 }
 
 /// A response with JSON.
-pub(crate) fn json_reply(status: StatusCode, value: &Value) -> Reply {
-    reply(status, "application/json", value.to_string())
+pub(crate) fn json_reply(status: StatusCode, value: &impl serde::Serialize) -> Reply {
+    match serde_json::to_vec(value) {
+        Ok(text) => reply(status, "application/json", text),
+        Err(error) => reply(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", error.to_string()),
+    }
 }
 
 /// `{"error": "…"}`.

@@ -117,7 +117,7 @@ impl Handler {
     }
 
     fn check(&self, check: Check, query: &Query, with_body: bool) -> Reply {
-        let (member, cluster) = (self.backend.member(), self.backend.cluster());
+        let (member, cluster) = (self.backend.member(), self.backend.glance());
         let status = match check.passes(&member, &cluster, self.backend.alive(), query) {
             Ok(true) => StatusCode::OK,
             Ok(false) => StatusCode::SERVICE_UNAVAILABLE,
@@ -131,14 +131,18 @@ impl Handler {
     }
 
     async fn read(&self, path: &str) -> Reply {
-        let cluster = if path == "/cluster" { self.backend.told_cluster().await } else { self.backend.cluster() };
+        let cluster = match path {
+            "/cluster" => self.backend.told_cluster().await,
+            "/history" | "/patroni" => self.backend.cluster(),
+            _ => self.backend.glance(),
+        };
         match path {
             "/patroni" => {
                 let member = self.backend.member();
                 json_reply(StatusCode::OK, &patroni::member(&member, &cluster, &self.backend.server()))
             }
-            "/cluster" => json_reply(StatusCode::OK, &patroni::cluster(&cluster)),
-            "/history" => json_reply(StatusCode::OK, &json!(cluster.history)),
+            "/cluster" => json_reply(StatusCode::OK, &patroni::cluster_with_history(cluster)),
+            "/history" => json_reply(StatusCode::OK, &cluster.history),
             "/site" => json_reply(StatusCode::OK, &json!(self.backend.site())),
             "/config" => json_reply(StatusCode::OK, &act::shown(&self.backend.settings())),
             "/backups" => match self.backend.backups().await {

@@ -1,7 +1,7 @@
 //! JSON as Patroni's clients expect it, beside Regent's own.
 
 use regent_core::message::{Role, ServerStatus};
-use regent_core::state::SyncMode;
+use regent_core::state::{HistoryEntry, SyncMode};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{EngineKind, MemberId};
 use serde_json::{Value, json};
@@ -48,7 +48,7 @@ pub(crate) fn member(member: &MemberView, cluster: &ClusterView, facts: &ServerF
 
 /// The JSON of `/cluster`: the view, `scope` and `pause`, and in each member Patroni's `state`, `api_url`, `host`, `port` and
 /// `timeline`. `role` and `lag` are Regent's: the role is `primary` where Patroni says `leader`, an unknown lag is null.
-pub(crate) fn cluster(view: &ClusterView) -> Value {
+fn cluster(view: &ClusterView) -> Value {
     let mut body = json!(view);
     body["scope"] = json!(view.name);
     if view.paused {
@@ -65,6 +65,20 @@ pub(crate) fn cluster(view: &ClusterView) -> Value {
         }
     }
     body
+}
+
+/// The same, to be written. As a tree of values a long history takes ten times its text.
+pub(crate) fn cluster_with_history(mut view: ClusterView) -> impl serde::Serialize {
+    #[derive(serde::Serialize)]
+    struct Whole {
+        #[serde(flatten)]
+        present: Value,
+        history: Vec<HistoryEntry>,
+    }
+    let history = std::mem::take(&mut view.history);
+    let mut present = cluster(&view);
+    present.as_object_mut().map(|fields| fields.remove("history"));
+    Whole { present, history }
 }
 
 /// The member that `text` names: its name, `m7`, or 7.

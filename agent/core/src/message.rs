@@ -60,6 +60,8 @@ pub enum PeerRequest {
     MemberStatus,
     /// What the leader knows of the cluster.
     ClusterStatus,
+    /// The same without the history. An agent that does not know it answers 400.
+    PresentStatus,
     /// What the server's tables hold. An agent that does not know it answers 400.
     Verify(Box<crate::verify::Question>),
     /// Whether the member knows, and uses, the passwords of this proof ([`Passwords`]). An agent that does not know it answers 400.
@@ -87,7 +89,7 @@ pub enum PeerReply {
     Join(JoinReply),
     /// To `MemberStatus`.
     Member(Box<MemberView>),
-    /// To `ClusterStatus`.
+    /// To `ClusterStatus` and `PresentStatus`.
     Cluster(Box<ClusterView>),
     /// To `Verify`.
     Verify(Box<crate::verify::Reply>),

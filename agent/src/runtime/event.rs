@@ -33,6 +33,8 @@ pub(crate) enum Event {
     ShowMember(oneshot::Sender<MemberView>),
     /// Somebody wants to see the cluster as this agent knows it.
     ShowCluster(oneshot::Sender<ClusterView>),
+    /// The same without the history.
+    ShowPresent(oneshot::Sender<ClusterView>),
     /// The leader's picture of the cluster.
     LeaderView(Box<ClusterView>),
     /// A majority confirmed the leader this long ago, ms.

@@ -75,6 +75,10 @@ impl PeerHandler for Handler {
                 Some(view) => PeerReply::Cluster(Box::new(view)),
                 None => PeerReply::Failed("the agent is ending".to_owned()),
             },
+            PeerRequest::PresentStatus => match self.ask(Event::ShowPresent).await {
+                Some(view) => PeerReply::Cluster(Box::new(view)),
+                None => PeerReply::Failed("the agent is ending".to_owned()),
+            },
             PeerRequest::Verify(question) => {
                 PeerReply::Verify(Box::new(self.shared.verify.answer(&self.shared, *question).await))
             }

@@ -38,6 +38,9 @@ impl Runtime {
             Event::ShowCluster(reply) => {
                 let _gone = reply.send(self.cluster_view(clock::now()));
             }
+            Event::ShowPresent(reply) => {
+                let _gone = reply.send(self.present_view(clock::now()));
+            }
             Event::LeaderView(view) => self.leader_view = Some(*view),
             Event::Quorum(age_ms) => self.routing.quorum(clock::now(), age_ms),
             Event::Progress(share) => self.reclone_progress = Some(share),

@@ -54,9 +54,12 @@ pub(crate) struct Shared {
     pub(crate) aid: watch::Sender<Aid>,
     /// No majority has been heard of for a whole lease.
     pub(crate) cut_off: AtomicBool,
+    /// When somebody looked at the cluster last, Unix time in ms; and when a probe or a scrape came.
     pub(crate) cluster_wanted: AtomicU64,
+    pub(crate) cluster_glanced: AtomicU64,
     /// When the loop turned last, `CLOCK_MONOTONIC_RAW`, ms.
     pub(crate) turned_ms: AtomicU64,
+    /// Without the history.
     pub(crate) snapshot: RwLock<Arc<(MemberView, ClusterView)>>,
     pub(super) consensus: OnceLock<Consensus>,
     pub(super) host: OnceLock<Arc<dyn Host>>,

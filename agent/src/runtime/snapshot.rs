@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use regent_consensus::CallError;
 use regent_core::member::Record;
 use regent_core::message::{PeerReply, PeerRequest, Report, Role, ServerStatus};
 use regent_core::state::Phase;
 use regent_core::view::{ClusterView, MemberView, SyncView};
-use regent_core::{Clocks, ClusterState, MemberId, Position, versions};
+use regent_core::{Clocks, ClusterState, MemberId, Position, pace, versions};
 
 use super::{Event, Runtime};
 use crate::clock;
@@ -125,6 +126,11 @@ impl Runtime {
     }
 
     pub(super) fn cluster_view(&self, now: Clocks) -> ClusterView {
+        ClusterView { history: self.member.state().history.iter().cloned().collect(), ..self.present_view(now) }
+    }
+
+    /// Without the history, which is most of it.
+    pub(super) fn present_view(&self, now: Clocks) -> ClusterView {
         let state = self.member.state();
         // Raft goes on to name the leader whom it knew last.
         let cut_off = self.routing.is_cut_off(now, state.settings.lease());
@@ -177,7 +183,7 @@ impl Runtime {
                 None => request.reason.clone(),
             }),
             handed_over: state.primary.as_ref().and_then(|primary| primary.handed_over.clone()),
-            history: state.history.iter().cloned().collect(),
+            history: Vec::new(),
         }
     }
 
@@ -190,7 +196,7 @@ impl Runtime {
         self.wanted = Some(now);
         // Certificates are for other agents.
         let member = MemberView { server_tls: None, ..self.member_view(now) };
-        let cluster = self.cluster_view(now);
+        let cluster = self.present_view(now);
         let raft = self.shared.consensus().metrics();
         self.metrics.raft(&raft, cluster.leader);
         let mut slot = self.shared.snapshot.write().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -199,29 +205,41 @@ impl Runtime {
 
     /// Whether somebody has asked for the picture of the cluster lately.
     pub(super) fn is_looked_at(&self) -> bool {
-        clock::wall_ms().saturating_sub(self.shared.cluster_wanted.load(Ordering::Relaxed)) < LOOKING_MS
+        is_recent(&self.shared.cluster_wanted)
     }
 
-    /// Only the leader knows the other members' reports: a follower asks for its picture while somebody looks.
+    /// Only the leader knows the other members' reports: a follower asks for its picture while somebody looks, and no more often than it
+    /// wakes anyway while only probes come.
     pub(super) fn fetch_leader_view(&mut self) {
-        if self.coordinator.is_some() || !self.is_looked_at() {
+        if self.coordinator.is_some() || !(self.is_looked_at() || is_recent(&self.shared.cluster_glanced)) {
             self.leader_view = None;
             return;
         }
         let now = clock::now();
-        if self.fetched.is_some_and(|at| now.at_most_since(at) < FETCH * 3 / 4) {
+        let period = if self.is_looked_at() { FETCH } else { pace::REST };
+        if self.fetched.is_some_and(|at| now.at_most_since(at) < period * 3 / 4) {
             return;
         }
         self.fetched = Some(now);
         let Some(leader) = self.leadership.borrow().leader.filter(|leader| *leader != self.shared.me) else { return };
         let shared = Arc::clone(&self.shared);
         tokio::spawn(async move {
-            let reply = shared.consensus().call(leader, PeerRequest::ClusterStatus, FETCH * 3).await;
+            let ask = async |request| shared.consensus().call(leader, request, FETCH * 3).await;
+            let reply = match ask(PeerRequest::PresentStatus).await {
+                // An older agent.
+                Err(CallError::Refused { .. }) => ask(PeerRequest::ClusterStatus).await,
+                reply => reply,
+            };
             if let Ok(PeerReply::Cluster(view)) = reply {
                 shared.send(Event::LeaderView(view)).await;
             }
         });
     }
+}
+
+/// Whether `at`, Unix time in ms, was a moment ago.
+fn is_recent(at: &AtomicU64) -> bool {
+    clock::wall_ms().saturating_sub(at.load(Ordering::Relaxed)) < LOOKING_MS
 }
 
 /// What its last report says of its role, with what was agreed on since: right after a change reports are older than that.

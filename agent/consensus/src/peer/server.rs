@@ -322,7 +322,9 @@ impl Server {
             }
             PeerRequest::Join(_) => true,
             // What everybody may read by the API.
-            PeerRequest::MemberStatus | PeerRequest::ClusterStatus => from != NEWCOMER && from > self.given_up,
+            PeerRequest::MemberStatus | PeerRequest::ClusterStatus | PeerRequest::PresentStatus => {
+                from != NEWCOMER && from > self.given_up
+            }
             _ => false,
         };
         // The orders of others would be those of another cluster, or of nobody.
