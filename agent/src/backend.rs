@@ -170,6 +170,9 @@ impl Backend for AgentBackend {
         if chosen {
             self.check_memory().await?;
         }
+        if settings.max_backlog_ms > 0 && self.settings().max_backlog_ms == 0 {
+            self.check_brake().await?;
+        }
         match (self.settings().change_data_capture, settings.change_data_capture) {
             (false, true) => self.check_capture().await?,
             (true, false) => self.check_readers().await?,

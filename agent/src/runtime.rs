@@ -11,6 +11,7 @@ mod agreed;
 pub(crate) mod alone;
 mod archive;
 mod beat;
+mod brake;
 mod certificate;
 mod changes;
 mod clients;
@@ -169,6 +170,9 @@ impl Runtime {
     /// How long the loop may wait for events before it looks at the clocks.
     fn pace(&self) -> Duration {
         let pace = pace::of(&self.member, self.coordinator.as_ref().map(|(_, coordinator)| coordinator), clock::now());
+        if self.routing.holds_crowd() {
+            return pace.min(pace::TICK);
+        }
         if self.is_looked_at() { pace.min(snapshot::FETCH) } else { pace }
     }
 
@@ -232,6 +236,8 @@ impl Runtime {
         }
         let pace = self.member.status_pace(now);
         self.shared.status_pace.send_if_modified(|before| std::mem::replace(before, pace) != pace);
+        let delay = self.member.commit_delay().unwrap_or_default();
+        self.shared.commit_delay.send_if_modified(|before| std::mem::replace(before, delay) != delay);
         self.shared.shut_out.store(self.member.shut_out(now), Ordering::Relaxed);
         self.shared.wrote_last.store(self.member.record().wrote_last, Ordering::Relaxed);
         self.shared.aid.send_replace(self.member.aid());

@@ -62,7 +62,8 @@ async fn clusters(options: &Options, figures: &mut Figures) -> Result<()> {
 
 fn shape(options: &Options, durability: Durability) -> Shape {
     let Options { engine, profile, clients, keep, .. } = *options;
-    Shape { engine, profile, durability, namespaces: false, power: false, clients, keep }
+    let at_work = std::time::Duration::from_secs(regent_chaos::suite::AT_WORK);
+    Shape { engine, profile, durability, namespaces: false, power: false, clients, at_work, max_backlog_ms: 0, keep }
 }
 
 /// All faults by turns. A fault that fails is in the report; the cluster is given up then.

@@ -36,6 +36,9 @@ pub use stage::{Shape, Stage};
 use crate::cluster::{Part, Profile};
 use crate::report::{EventReport, Report, events_table, summary_table};
 
+/// Clients write for so long before a fault, s: what grows under load has grown.
+pub const AT_WORK: u64 = 5;
+
 /// What to run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
@@ -60,6 +63,12 @@ pub struct Options {
     /// How many clients write without pause, beside the one that measures.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=90))]
     pub clients: u32,
+    /// For so many seconds before each fault.
+    #[arg(long, value_name = "SECONDS", default_value_t = AT_WORK)]
+    pub at_work: u64,
+    /// The cluster's setting of this name (MySQL, MariaDB).
+    #[arg(long, default_value_t = 0)]
+    pub max_backlog_ms: u64,
     /// Repeats all faults this often.
     #[arg(long, default_value_t = 1)]
     pub repeat: u32,
@@ -261,6 +270,8 @@ mod tests {
             seed: 1,
             profile: Profile::Default,
             clients: 0,
+            at_work: 0,
+            max_backlog_ms: 0,
             repeat,
             report: None,
             keep: false,

@@ -87,6 +87,14 @@ impl Load {
         Self { writers, first: CLIENTS, ..Self::saturated() }
     }
 
+    /// The same beside so many `clients`, whose logins and commits its own stand in line with: whoever gave up sooner would come again, and
+    /// make the line longer.
+    #[must_use]
+    pub fn among(self, clients: u32) -> Self {
+        let turn = Duration::from_millis(25) * clients;
+        Self { connect: self.connect + turn, patience: self.patience + turn / 4, ..self }
+    }
+
     /// Eight writers without pause.
     #[must_use]
     pub fn saturated() -> Self {

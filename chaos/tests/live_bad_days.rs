@@ -2,6 +2,8 @@
 //! engine, a full disk. Each shows in `regentctl list` and in a metric with what to do, changes no data, loops gently, and
 //! passes when it is mended.
 
+#[path = "live/backlog.rs"]
+mod backlog;
 #[path = "live/common.rs"]
 mod common;
 #[path = "live/contents.rs"]
@@ -436,6 +438,9 @@ async fn bad_days(engine: EngineKind, kept: &Path, before: Option<(EngineKind, P
             day.backup_locks_writes().await.context("a backup locks all writes")?;
             if has_turn(0) {
                 day.full_pools().await.context("clients take every connection")?;
+            }
+            if has_turn(1) {
+                day.slow_appliers().await.context("replicas apply too slowly")?;
             }
         }
         if has_turn(1) {

@@ -160,6 +160,7 @@ pub(crate) fn shown(settings: &Settings) -> Value {
     let mut shown = json!(settings);
     shown["acknowledge"] = json!(settings.acknowledge);
     shown["change_data_capture"] = json!(settings.change_data_capture);
+    shown["max_backlog_ms"] = json!(settings.max_backlog_ms);
     shown
 }
 

@@ -130,6 +130,8 @@ pub struct Member {
     /// Since when it is asked to stop, and for how long it may wait for a successor.
     pub(crate) leaving: Option<(Clocks, Duration)>,
     pub(crate) serving_since: Option<Clocks>,
+    /// See [`crate::message::Announce::awaits_replica`]: in this epoch.
+    pub(crate) awaits_replica: Option<Epoch>,
     /// In how many statuses in a row the position has moved.
     pub(crate) moves: u8,
     pub(crate) served_proposed: Option<(Epoch, u64, Clocks)>,
@@ -225,6 +227,7 @@ impl Member {
             trouble: String::new(),
             leaving: None,
             serving_since: None,
+            awaits_replica: None,
             moves: 0,
             served_proposed: None,
             publish_marks: BTreeMap::new(),
@@ -237,6 +240,7 @@ impl Member {
         self.take(now, input);
         self.advance(now);
         self.drive_sync(now);
+        self.let_all_in(now);
         self.out.drain(..).collect()
     }
 

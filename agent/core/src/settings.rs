@@ -10,6 +10,12 @@ use crate::time::with_margin;
 
 pub use first::FirstSettings;
 
+/// A replica that keeps up has so much to apply at times, ms.
+const BACKLOG_LEAST: u64 = 200;
+
+/// Why PostgreSQL has no `max_backlog_ms`.
+pub const NO_BRAKE: &str = "max_backlog_ms is for MySQL and MariaDB: remove it";
+
 /// Settings that all members share. All times in milliseconds on the wire, so that a file stays readable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Written")]
@@ -24,6 +30,9 @@ pub struct Settings {
     /// Whether servers write what readers of changes need (PostgreSQL). Written as the one before.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub change_data_capture: bool,
+    /// Commits are slowed down while no replica could apply what it holds within this (MySQL, MariaDB); 0: never. Written as the one before.
+    #[serde(skip_serializing_if = "is_off")]
+    pub max_backlog_ms: u64,
     /// How long a primary may write after its last confirmed renewal was sent. Default 3 s.
     pub lease_ms: u64,
     /// Deadline of one call between agents. Default lease / 10.
@@ -48,6 +57,7 @@ struct Written {
     required_acks: u32,
     acknowledge: Option<Acknowledge>,
     change_data_capture: Option<bool>,
+    max_backlog_ms: Option<u64>,
     lease_ms: Option<u64>,
     rpc_timeout_ms: Option<u64>,
     stop_budget_ms: Option<u64>,
@@ -187,6 +197,7 @@ impl From<Written> for Settings {
             required_acks: written.required_acks,
             acknowledge: written.acknowledge.unwrap_or_default(),
             change_data_capture: written.change_data_capture.unwrap_or_default(),
+            max_backlog_ms: written.max_backlog_ms.unwrap_or_default(),
             lease_ms: derived.lease_ms,
             rpc_timeout_ms: written.rpc_timeout_ms.unwrap_or(derived.rpc_timeout_ms),
             stop_budget_ms: written.stop_budget_ms.unwrap_or(derived.stop_budget_ms),
@@ -205,10 +216,10 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Whether every agent can read these: older ones know neither `acknowledge: memory` nor `change_data_capture`.
+    /// Whether every agent can read these: older ones do not know `acknowledge: memory`, `change_data_capture` and `max_backlog_ms`.
     #[must_use]
     pub fn are_plain(&self) -> bool {
-        self.acknowledge == Acknowledge::Disk && !self.change_data_capture
+        self.acknowledge == Acknowledge::Disk && !self.change_data_capture && self.max_backlog_ms == 0
     }
 
     /// The default profile at another lease, milliseconds.
@@ -219,6 +230,7 @@ impl Settings {
             required_acks: 0,
             acknowledge: Acknowledge::default(),
             change_data_capture: false,
+            max_backlog_ms: 0,
             lease_ms,
             rpc_timeout_ms: lease_ms / 10,
             stop_budget_ms: lease_ms / 4,
@@ -310,6 +322,9 @@ impl Settings {
                 return Err(UnsafeSettings::TooShort { name, value, least });
             }
         }
+        if (1..BACKLOG_LEAST).contains(&self.max_backlog_ms) {
+            return Err(UnsafeSettings::TooShort { name: "max_backlog_ms", value: self.max_backlog_ms, least: BACKLOG_LEAST });
+        }
         if self.kill_budget_ms >= stop {
             return Err(UnsafeSettings::KillOutsideStop { kill: self.kill_budget_ms, stop });
         }
@@ -349,6 +364,12 @@ impl Acknowledge {
     fn is_disk(&self) -> bool {
         *self == Self::Disk
     }
+}
+
+/// For serde.
+#[allow(clippy::trivially_copy_pass_by_ref)]
+fn is_off(ms: &u64) -> bool {
+    *ms == 0
 }
 
 impl Default for Failover {
@@ -395,8 +416,9 @@ mod tests {
     #[test]
     fn older_agents_can_read_all_that_they_know() {
         let text = serde_json::to_string(&Settings::default()).expect("settings");
-        assert!(!text.contains("acknowledge"), "{text}");
-        let chosen = Settings { acknowledge: Acknowledge::Memory, ..Settings::default() };
+        assert!(!text.contains("acknowledge") && !text.contains("backlog"), "{text}");
+        assert!(!Settings { max_backlog_ms: 500, ..Settings::default() }.are_plain());
+        let chosen = Settings { acknowledge: Acknowledge::Memory, max_backlog_ms: 500, ..Settings::default() };
         let text = serde_json::to_string(&chosen).expect("settings");
         assert_eq!(serde_json::from_str::<Settings>(&text).expect("settings"), chosen);
     }

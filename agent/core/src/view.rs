@@ -207,6 +207,12 @@ pub struct MemberView {
     /// Whether its agent knows data that come to another major version; an older one does not.
     #[serde(default)]
     pub upgrades: bool,
+    /// Whether its agent knows [`crate::Settings::max_backlog_ms`]; an older one does not.
+    #[serde(default)]
+    pub brakes: bool,
+    /// How long its commits wait so that replicas keep up, µs; `None` of other members, and without that setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit_delay_us: Option<u64>,
     /// Its data volume, as its own agent knows it; `None` of other members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<VolumeView>,

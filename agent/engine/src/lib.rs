@@ -19,6 +19,7 @@ pub mod host;
 mod kept_log;
 pub mod mariadb;
 mod my_alone;
+mod my_brake;
 mod my_counts;
 mod my_dump;
 mod my_events;
@@ -432,6 +433,14 @@ pub trait Engine: Send + Sync {
     /// # Errors
     /// As [`Engine::status`]; to be repeated.
     async fn keep_places(&self, _outside: usize, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    /// Has each group of commits wait so long before it is written (MySQL, MariaDB). With zero what people have set counts again.
+    ///
+    /// # Errors
+    /// As [`Engine::status`]; to be repeated.
+    async fn delay_commits(&self, _delay: Duration, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
 

@@ -56,7 +56,7 @@ use tokio::task::JoinHandle;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::my_session::{Call, Kept, Lease, Session, SqlError, Target};
-use crate::{my_homes, my_kept_log, my_places};
+use crate::{my_brake, my_homes, my_kept_log, my_places};
 use heard::Heard;
 
 /// The local MariaDB server.
@@ -86,6 +86,7 @@ pub struct Mariadb {
     upgraded: AtomicBool,
     logs: my_kept_log::Found,
     places: my_places::Places,
+    brake: my_brake::Brake,
     reviewed: StdMutex<review::Known>,
 }
 
@@ -120,6 +121,7 @@ impl Mariadb {
             upgraded: AtomicBool::new(false),
             logs: my_kept_log::Found::default(),
             places: my_places::Places::of(EngineKind::Mariadb),
+            brake: my_brake::Brake::of(EngineKind::Mariadb, &config),
             reviewed: StdMutex::default(),
             config,
         })

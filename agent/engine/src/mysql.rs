@@ -58,7 +58,7 @@ use crate::my_session::{Call, Kept, Lease, Target};
 use crate::renewal::{self, Renewal};
 use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream};
 use crate::wire::{self, Shown, Wire};
-use crate::{Engine, READ_LOG, my_events, my_homes, my_kept_log, my_lock, my_places, my_tls, types};
+use crate::{Engine, READ_LOG, my_brake, my_events, my_homes, my_kept_log, my_lock, my_places, my_tls, types};
 
 /// For starting the applier after a restart.
 const BEGIN_TO_APPLY: Duration = Duration::from_secs(10);
@@ -88,6 +88,7 @@ pub struct Mysql {
     acknowledge: Mutex<Acknowledge>,
     logs: my_kept_log::Found,
     places: my_places::Places,
+    brake: my_brake::Brake,
 }
 
 // === impl Mysql ===
@@ -117,6 +118,7 @@ impl Mysql {
             acknowledge: Mutex::default(),
             logs: my_kept_log::Found::default(),
             places: my_places::Places::of(EngineKind::Mysql),
+            brake: my_brake::Brake::of(EngineKind::Mysql, &config),
             config,
         })
     }
@@ -323,6 +325,10 @@ impl Engine for Mysql {
 
     async fn attached(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError> {
         self.list_attached(&Call::new("list the replicas", deadline)).await
+    }
+
+    async fn delay_commits(&self, delay: Duration, deadline: Duration) -> Result<(), EngineError> {
+        self.brake.set(&self.control, delay, &Call::new("delay commits", deadline)).await
     }
 
     async fn keep_places(&self, outside: usize, deadline: Duration) -> Result<(), EngineError> {

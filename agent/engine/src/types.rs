@@ -42,6 +42,8 @@ pub struct ReceiverStatus {
     pub receives: bool,
     /// Age of the newest transaction that was applied, ms; 0 when all is applied.
     pub lag_ms: u64,
+    /// Transactions that it has received and not applied (MySQL family); `None` where people have it apply late.
+    pub unapplied: Option<u64>,
     /// The error that stopped it; empty else.
     pub error: String,
     /// Whether that error means parted histories (reclone).
@@ -102,6 +104,8 @@ pub struct Attached {
     pub acknowledges: bool,
     /// Whether it streams (has caught up with the stream; not a copy being made).
     pub streaming: bool,
+    /// Whether the server may still read its log up to where the replica is (MySQL, which says the same while it sends).
+    pub seeks: bool,
 }
 
 /// How a demotion ended.

@@ -173,15 +173,16 @@ impl Port {
         let mut route = self.table.clone();
         let mut hold = Hold::new(Arc::clone(&self.places), from, self.patience);
         let (mut pause, mut limit) = (RETRY_FIRST, CONNECT_FIRST);
-        let mut place_in_line = None;
+        let (mut place_in_line, mut is_admitted) = (None, self.kind == Kind::ReadOnly);
         loop {
             let table = Arc::clone(&route.borrow_and_update());
-            let leads = self.leads_somewhere(&table);
+            is_admitted = is_admitted || table.admits();
+            let leads = is_admitted && self.leads_somewhere(&table);
             // Nobody sits who waits for a server.
             let seat = leads.then(|| place_in_line.take().unwrap_or_else(|| self.seats.enter(from)));
             let waits = seat.as_ref().is_some_and(|seat| !seat.is_taken());
             if !waits {
-                match self.find((client, stays), &table, limit.min(hold.left())).await {
+                match self.find((client, stays), &table, leads, limit.min(hold.left())).await {
                     Found::Server(reached) => return Ok((reached, seat)),
                     Found::ClientGone => return Err(End::Gone),
                     Found::Refuse(why) => return Err(End::Refused(why)),
@@ -224,10 +225,13 @@ impl Port {
         }
     }
 
-    /// Tries the targets of `table` in their order, each for at most `limit`.
-    async fn find(&self, (client, stays): (&TcpStream, bool), table: &Table, limit: Duration) -> Found {
+    /// Tries the targets of `table` in their order, if it `leads` this client anywhere, each for at most `limit`.
+    async fn find(&self, (client, stays): (&TcpStream, bool), table: &Table, leads: bool, limit: Duration) -> Found {
         if table.route.refuse {
             return Found::Refuse(Refusal::NoQuorum);
+        }
+        if !leads {
+            return Found::Wait;
         }
         for target in self.targets(table) {
             let outcome = tokio::select! {

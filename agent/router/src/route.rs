@@ -21,6 +21,8 @@ pub struct Route {
     pub primary: Option<(MemberId, String)>,
     /// Whether the primary is writable now; new read-write connections are held until it is.
     pub writable: bool,
+    /// Its commits wait for a replica that has yet to log in: but for the first few, new read-write connections are held meanwhile.
+    pub awaits_replica: bool,
     /// `host:port` of the servers that may serve the read-only port.
     pub replicas: Vec<String>,
     /// No confirmation of a majority for a lease: refuse new connections on both ports, cut the existing ones.
@@ -49,6 +51,7 @@ impl Route {
             token,
             primary: Some((announce.primary, announce.database_address.clone())),
             writable: announce.writable,
+            awaits_replica: announce.awaits_replica,
             replicas: if token == self.token { self.replicas.clone() } else { Vec::new() },
             refuse: self.refuse,
         })

@@ -1,10 +1,16 @@
 //! The current route, with one cancellation token per group of connections that end together.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio_util::sync::CancellationToken;
 
 use crate::route::Route;
+
+/// So many clients log in beside a new primary's first replica: a few writers lose no time, and a password that the server has checked once
+/// costs all later ones little.
+const FIRST: usize = 2;
 
 /// The current route and what ends the connections made by it.
 #[derive(Clone, Debug, Default)]
@@ -15,6 +21,8 @@ pub(crate) struct Table {
     pub(crate) primary_cut: CancellationToken,
     /// Ends the connections to each replica.
     pub(crate) replica_cuts: BTreeMap<String, CancellationToken>,
+    /// How many have asked to be among the first in this epoch.
+    first: Arc<AtomicUsize>,
 }
 
 /// Why a route was not taken.
@@ -62,7 +70,14 @@ impl Table {
                 cuts.push(cut.clone());
             }
         }
-        Ok((Self { route, primary_cut, replica_cuts }, cuts))
+        let first = if route.token == old.token { Arc::clone(&self.first) } else { Arc::default() };
+        Ok((Self { route, primary_cut, replica_cuts, first }, cuts))
+    }
+
+    /// Whether one more client may go to the primary; counts it where only the first may.
+    pub(crate) fn admits(&self) -> bool {
+        self.route.writable_address().is_some()
+            && (!self.route.awaits_replica || self.first.fetch_add(1, Ordering::Relaxed) < FIRST)
     }
 }
 
@@ -78,6 +93,7 @@ mod tests {
             token: Token { generation: 1, epoch: Epoch(epoch) },
             primary: Some((MemberId(primary), format!("10.0.0.{primary}:5432"))),
             writable,
+            awaits_replica: false,
             replicas: vec!["10.0.0.9:5432".to_owned()],
             refuse: false,
         }

@@ -128,6 +128,23 @@ async fn a_connection_is_held_until_the_primary_is_writable_and_released_at_once
 }
 
 #[tokio::test]
+async fn while_a_new_primary_awaits_its_replica_two_clients_get_in_and_readers() {
+    let (router, handle, _) = start(options());
+    let a = server(b'A').await;
+    for epoch in [1, 2] {
+        handle.set(Route { awaits_replica: true, ..route(epoch, 1, &a, true) });
+        for _ in 0..2 {
+            assert_eq!(letter(&mut connect(&router).await).await, 'A');
+        }
+        let mut third = connect(&router).await;
+        assert!(stays_held(&mut third).await);
+        assert_eq!(letter(&mut connect_read_only(&router).await).await, 'A');
+        handle.set(route(epoch, 1, &a, true));
+        assert_eq!(letter(&mut third).await, 'A');
+    }
+}
+
+#[tokio::test]
 async fn a_client_that_spoke_first_while_it_was_held_is_heard() {
     let (router, handle, _) = start(options());
     let a = server(b'A').await;

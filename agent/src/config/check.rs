@@ -13,6 +13,9 @@ impl Config {
     /// builds settings in code does it before they are used.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.settings.check().map_err(|error| format!("settings: {error}"))?;
+        if self.settings.max_backlog_ms > 0 && self.engine == EngineKind::Postgres {
+            return Err(format!("settings: {}", regent_core::settings::NO_BRAKE));
+        }
         if !(0.0..=50.0).contains(&self.verify_percent) {
             return Err(format!("verify_percent: {} is no share from 0 (off) to 50", self.verify_percent));
         }

@@ -74,11 +74,12 @@ impl Prober {
         tokio::spawn(self.clone().clients());
         tokio::spawn(self.clone().counts());
         tokio::spawn(self.clone().crowd());
+        tokio::spawn(self.clone().brake());
         tokio::spawn(self.attached());
     }
 
     /// For an answer of the server.
-    fn deadline(&self) -> Duration {
+    pub(super) fn deadline(&self) -> Duration {
         self.shared.crowd.deadline(self.usual_deadline())
     }
 
@@ -303,6 +304,7 @@ impl Prober {
                         member: replica.member,
                         acknowledges: replica.acknowledges,
                         streaming: replica.streaming,
+                        seeks: replica.seeks,
                     };
                     let input = Input::Attached(replicas.into_iter().map(replica).collect());
                     self.shared.send(Event::Member(Box::new(input))).await;
@@ -354,6 +356,7 @@ fn facts(status: Status, disk_works: bool, outdated: bool) -> ServerFacts {
         diverged: receiver.is_some_and(|receiver| receiver.diverged),
         error: receiver.map(|receiver| receiver.error.clone()).unwrap_or_default(),
         lag_ms: receiver.map_or(0, |receiver| receiver.lag_ms),
+        unapplied: receiver.and_then(|receiver| receiver.unapplied),
         open: status.open,
         waits_at,
         outdated: outdated && receiver.is_some(),

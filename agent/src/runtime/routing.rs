@@ -12,6 +12,8 @@ use super::Runtime;
 /// A primary that said that it stops writing has done so within this, or goes on: more than a demotion may take. Its word that it
 /// goes on may be lost.
 const STOPS: Duration = Duration::from_secs(10);
+/// Clients leave a new primary to its first replica for no longer: that one may never come, and readers do not need it.
+const AWAITS_REPLICA: Duration = Duration::from_millis(500);
 
 /// What is known of the primary.
 #[derive(Debug)]
@@ -21,6 +23,8 @@ pub(crate) struct Routing {
     primary: Option<(MemberId, String)>,
     /// By its own word in this epoch, and when it said so.
     said: Option<(Clocks, bool)>,
+    /// And with that word, that it waits for its first replica.
+    awaits_replica: bool,
     /// By the agreed state.
     serving: bool,
     /// When a majority confirmed a leader last.
@@ -34,7 +38,7 @@ impl Routing {
     /// Nothing is known yet: clients wait for one lease before they are refused.
     pub(crate) fn new(now: Clocks) -> Self {
         let (generation, epoch) = (0, Epoch::default());
-        Self { generation, epoch, primary: None, said: None, serving: false, confirmed: now, last: None }
+        Self { generation, epoch, primary: None, said: None, awaits_replica: false, serving: false, confirmed: now, last: None }
     }
 
     /// The primary's own word: the fastest.
@@ -45,6 +49,7 @@ impl Routing {
         self.begin(announce.generation, announce.epoch);
         self.primary = Some((announce.primary, announce.database_address.clone()));
         self.said = Some((now, announce.writable));
+        self.awaits_replica = announce.awaits_replica;
     }
 
     /// The agreed state: slower, never lost.
@@ -77,6 +82,16 @@ impl Routing {
             Some((_, true)) => true,
             _ => self.serving,
         }
+    }
+
+    /// See [`Route::awaits_replica`].
+    fn awaits_replica(&self, now: Clocks) -> bool {
+        self.awaits_replica && self.said.is_some_and(|(at, _)| now.at_most_since(at) < AWAITS_REPLICA)
+    }
+
+    /// Whether the router was told so last: time alone may end that.
+    pub(super) fn holds_crowd(&self) -> bool {
+        self.last.as_ref().is_some_and(|route| route.awaits_replica)
     }
 
     /// A majority confirmed the leader `age_ms` ago.
@@ -113,6 +128,7 @@ impl Runtime {
             primary: routing.primary.clone(),
             // Our own server: what we know ourselves beats everything.
             writable: routing.writable(now) && (!own || self.member.may_write(now)),
+            awaits_replica: routing.awaits_replica(now),
             replicas,
             refuse: routing.is_cut_off(now, state.settings.lease()),
         };
@@ -150,7 +166,8 @@ mod tests {
     }
 
     fn says(writable: bool) -> Announce {
-        Announce { generation: 1, epoch: Epoch(2), primary: MemberId(1), database_address: "db1:5432".to_owned(), writable }
+        let database_address = "db1:5432".to_owned();
+        Announce { generation: 1, epoch: Epoch(2), primary: MemberId(1), database_address, writable, awaits_replica: false }
     }
 
     /// In epoch 2 member 1 serves.
@@ -187,5 +204,14 @@ mod tests {
         routing.quorum(at(9_000), 1_000);
         assert!(!routing.is_cut_off(at(10_500), lease));
         assert!(routing.is_cut_off(at(11_001), lease));
+    }
+
+    #[test]
+    fn a_replica_is_awaited_until_the_primary_says_that_it_has_come_and_for_a_moment_at_most() {
+        let mut routing = serving();
+        routing.announced(at(0), &Announce { awaits_replica: true, ..says(true) });
+        assert!(routing.awaits_replica(at(400)) && !routing.awaits_replica(at(600)));
+        routing.announced(at(100), &says(true));
+        assert!(!routing.awaits_replica(at(100)));
     }
 }

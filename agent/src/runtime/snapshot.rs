@@ -55,6 +55,7 @@ impl Runtime {
         view.lease_ms = self.member.lease_left_ms(now);
         // What the database itself said last, and only while a lease allows it.
         view.writable = self.member.may_write(now) && self.member.facts().is_none_or(|facts| facts.writable);
+        view.commit_delay_us = self.member.commit_delay().and_then(|delay| u64::try_from(delay.as_micros()).ok());
         view.says_writable = self.member.says_writable();
         view.held = report.position;
         view.held_ms = self.held_ms.filter(|_| view.held.is_some());
@@ -320,6 +321,8 @@ fn view_of(id: MemberId, report: &Report, state: &ClusterState, base: Option<&Po
         hands_over: report.hands_over,
         line: None,
         upgrades: report.upgrades,
+        brakes: report.brakes,
+        commit_delay_us: None,
     }
 }
 

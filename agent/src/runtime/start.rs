@@ -209,6 +209,7 @@ fn share(config: &Config, place: &Place, in_pod: Option<&InPod>, events: mpsc::S
         serving: AtomicBool::new(false),
         wrote_last: AtomicBool::new(false),
         shut_out: AtomicUsize::new(0),
+        commit_delay: watch::Sender::default(),
         cluster_glanced: AtomicU64::new(0),
         disk_answers: AtomicBool::new(true),
         volume: watch::Sender::default(),

@@ -200,6 +200,7 @@ impl Server {
             member: MemberId(*id as u64 + 1),
             acknowledges: attached.acknowledges,
             streaming: true,
+            seeks: false,
         };
         process.attached.iter().map(replica).collect()
     }

@@ -28,8 +28,6 @@ const CREATED: Duration = Duration::from_secs(300);
 const APPLIED: Duration = Duration::from_secs(120);
 /// For each router to let clients in, once all members are healthy.
 const ROUTED: Duration = Duration::from_secs(10);
-/// Clients write for so long before the fault: what grows under load has grown.
-const AT_WORK: Duration = Duration::from_secs(5);
 /// Between two attempts to use a router.
 const AGAIN: Duration = Duration::from_millis(50);
 
@@ -48,6 +46,10 @@ pub struct Shape {
     pub power: bool,
     /// How many clients write without pause, beside the one that measures.
     pub clients: u32,
+    /// For so long before the fault.
+    pub at_work: Duration,
+    /// See [`regent_core::Settings::max_backlog_ms`].
+    pub max_backlog_ms: u64,
     /// Whether logs and data are kept.
     pub keep: bool,
 }
@@ -86,6 +88,8 @@ impl Shape {
             namespaces: rustix::process::geteuid().is_root(),
             power: fault.power,
             clients: options.clients,
+            at_work: Duration::from_secs(options.at_work),
+            max_backlog_ms: options.max_backlog_ms,
             keep: options.keep,
         }
     }
@@ -124,6 +128,7 @@ impl Stage {
             true => builder.disks(true).settings(|settings| settings.acknowledge = Acknowledge::Memory),
             false => builder,
         };
+        let builder = builder.settings(|settings| settings.max_backlog_ms = shape.max_backlog_ms);
         let cluster = builder.isolation(isolation).keep(shape.keep).start().await?;
         if let Err(error) = cluster.wait_healthy(CREATED).await {
             bail!("{error:#}\n{}", cluster.tails(30));
@@ -189,13 +194,13 @@ impl Stage {
         let before = self.cluster.wait_healthy(HEALTHY).await.context("wait for a healthy cluster before the fault")?;
         played.problems.extend(self.learn(&before, report));
         let (began_ns, acked) = (self.record.now_ns(), self.record.totals().acked);
-        let workload = Workload::start(&self.targets, &self.record, Load::light())?;
+        let workload = Workload::start(&self.targets, &self.record, Load::light().among(self.shape.clients))?;
         let mut round = Round::new(fault.name, &self.cluster, &self.targets, &self.record, &mut self.rng, before.clone());
         let outcome = async {
             round.warm_up().await?;
             if self.shape.clients > 0 {
-                round.load(Load::clients(self.shape.clients))?;
-                sleep(AT_WORK).await;
+                round.load(Load::clients(self.shape.clients).among(self.shape.clients))?;
+                sleep(self.shape.at_work).await;
                 round.at = Instant::now();
             }
             (fault.run)(&mut round).await?;

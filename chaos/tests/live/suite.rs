@@ -29,6 +29,8 @@ pub(crate) fn suite(engine: EngineKind) {
         power: false,
         half: half(engine, seed),
         clients: 0,
+        at_work: 0,
+        max_backlog_ms: 0,
         seed,
         profile: Profile::Default,
         repeat: 1,

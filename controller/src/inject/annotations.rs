@@ -112,6 +112,15 @@ impl Repoint {
 // === impl Annotations ===
 
 impl Annotations {
+    /// The agent would not start with settings that its engine does not have.
+    pub(crate) fn check_settings(&self, engine: EngineKind) -> Result<(), Refusal> {
+        let brakes = |text: &&str| serde_json::from_str::<Settings>(text).is_ok_and(|settings| settings.max_backlog_ms > 0);
+        match self.settings.as_deref().filter(brakes) {
+            Some(value) if engine == EngineKind::Postgres => Err(bad(SETTINGS, value, regent_core::settings::NO_BRAKE)),
+            _ => Ok(()),
+        }
+    }
+
     pub(crate) fn parse(all: &BTreeMap<String, String>) -> Result<Self, Refusal> {
         let mut read = Self {
             backups: backup::read(all)?,

@@ -135,6 +135,7 @@ impl Facts {
         let place_of_data = place_of_data.unwrap_or_else(|| usual_data(engine).to_owned());
         let data = data::find(container, spec, claims, &place_of_data)?;
         annotations.backups.check_volume(spec, claims)?;
+        annotations.check_settings(engine)?;
         older::check(annotations.older.as_ref(), engine, image)?;
         let account = account(container, spec, known, image)?;
         let agent_user = AgentUser::of(annotations.agent_user, annotations.adoption, account.uid, spec)?;

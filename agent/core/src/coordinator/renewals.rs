@@ -139,6 +139,7 @@ impl Coordinator {
             wants_reclone: seen.report.wants_reclone,
             position: seen.report.position.clone(),
             lag_ms: seen.report.lag_ms,
+            unapplied: seen.report.unapplied,
             receives: seen.report.receiver.is_some_and(|receiver| receiver.connected && receiver.receives),
             memory: seen.report.memory,
             wrong: self.wrong_table(*member).is_some(),

@@ -59,6 +59,7 @@ impl Member {
             RenewReply::Granted { request, epoch, lease_ms, peers } => {
                 self.take_grant(now, request, epoch, lease_ms);
                 self.sync.peers(now, peers, &self.state.settings);
+                self.watch_backlog(now);
             }
             RenewReply::Noted { primary_holds, .. } => self.primary_held = primary_holds.map(|position| (now, position)),
             RenewReply::Denied { .. } => {}

@@ -143,6 +143,8 @@ pub struct ServerFacts {
     pub error: String,
     /// Age of what is applied, ms.
     pub lag_ms: u64,
+    /// See [`crate::message::Report::unapplied`].
+    pub unapplied: Option<u64>,
     /// Whether clients are admitted.
     pub open: bool,
     /// Commits wait for replicas now, and those have acknowledged so much; the same text again: nothing more.

@@ -256,6 +256,7 @@ impl Member {
             primary: self.config.id,
             database_address: self.config.database_address.clone(),
             writable,
+            awaits_replica: writable && self.awaits_replica == Some(epoch),
         }));
     }
 }

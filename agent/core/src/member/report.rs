@@ -41,6 +41,7 @@ impl Member {
             // Not known is not no: a receiver that was on stays on until it is seen off.
             acknowledges: facts.map_or(running, |facts| facts.acknowledges),
             lag_ms: facts.filter(|_| running).map(|facts| self.lag_ms(now, facts)),
+            unapplied: facts.filter(|_| running).and_then(|facts| facts.unapplied),
             origin: facts.map(|facts| facts.origin.clone()).unwrap_or_default(),
             system_id: facts.map(|facts| facts.system_id.clone()).unwrap_or_default(),
             version: self.version.clone(),
@@ -60,6 +61,7 @@ impl Member {
             clock_ahead_ms: 0,
             hands_over: true,
             upgrades: true,
+            brakes: true,
             leaving: self.leaving.is_some(),
             verify: None,
             certificate: None,

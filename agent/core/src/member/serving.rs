@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{Goal, Member, Output, ProbeKind, Server, What};
+use crate::ids::EngineKind;
 use crate::message::UNHEALTHY;
 use crate::state::{Applied, Command, Phase};
 use crate::time::Clocks;
@@ -26,6 +27,8 @@ impl Member {
         self.status = None;
         self.health.reset();
         self.sync.promoted(self.promised_acks());
+        // Only MySQL's logins are so dear, and its replica's begins so late, that the order matters.
+        self.awaits_replica = (self.config.engine == EngineKind::Mysql && self.promised_acks() > 0).then_some(epoch);
         self.announce(epoch, true);
         self.persist(|record| {
             record.promoted = Some(epoch);
@@ -36,6 +39,14 @@ impl Member {
         self.served_proposed = None;
         if let (Some(began), Some(promote)) = (self.appointed_at, self.publish_marks.get_mut("promote")) {
             *promote += now.at_least_since(began).as_secs_f64() * 1000.0;
+        }
+    }
+
+    /// Tells the routers when commits of a new primary go on.
+    pub(super) fn let_all_in(&mut self, now: Clocks) {
+        let Some(epoch) = self.awaits_replica.take_if(|_| self.op.is_none() && self.sync.has_enough()) else { return };
+        if self.live_epoch() == Some(epoch) && self.may_write(now) {
+            self.announce(epoch, true);
         }
     }
 

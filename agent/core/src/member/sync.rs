@@ -12,6 +12,7 @@
 
 mod acts;
 mod backlog;
+mod brake;
 mod keep;
 mod members;
 
@@ -62,6 +63,8 @@ pub struct AttachedReplica {
     pub acknowledges: bool,
     /// Whether it streams.
     pub streaming: bool,
+    /// Whether the server may still read its log up to where the replica is (MySQL, which says the same while it sends).
+    pub seeks: bool,
 }
 
 /// State of the lane.
@@ -82,6 +85,7 @@ pub(crate) struct SyncDriver {
     peers: BTreeMap<MemberId, (PeerSummary, Clocks)>,
     report_age_max: Duration,
     backlog: Backlog,
+    brake: brake::Brake,
     /// Excluded by us, at this sync version.
     excluded: BTreeMap<MemberId, u64>,
     /// Whether their accounts are locked is not known: a lock may have been copied, replicated, or set by a predecessor.
@@ -223,6 +227,13 @@ impl SyncDriver {
 
     fn streams(&self, member: MemberId, acknowledges: bool) -> bool {
         self.attached.get(&member).is_some_and(|(replica, _)| replica.streaming && (replica.acknowledges || !acknowledges))
+    }
+
+    /// Whether as many replicas acknowledge as commits wait for.
+    pub(super) fn has_enough(&self) -> bool {
+        let acknowledge =
+            self.attached.iter().filter(|(member, (replica, _))| self.streams(**member, true) && !replica.seeks).count();
+        self.rule.is_none_or(|rule| acknowledge as u64 >= u64::from(rule))
     }
 
     /// How many of them stream; `None` before the server was asked.

@@ -56,4 +56,8 @@ pub struct Announce {
     pub database_address: String,
     /// Whether it is writable now; else new connections are held.
     pub writable: bool,
+    /// Its commits wait for a replica that has yet to log in: a crowd of clients would stand in that one's way. Older agents neither say
+    /// nor heed it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_replica: bool,
 }

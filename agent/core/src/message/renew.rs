@@ -78,6 +78,9 @@ pub struct PeerSummary {
     /// Age of the newest transaction applied against the primary's, ms.
     #[serde(default)]
     pub lag_ms: Option<u64>,
+    /// See [`Report::unapplied`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unapplied: Option<u64>,
     /// Whether a transaction is on its way to it, of which a part has come.
     #[serde(default)]
     pub receives: bool,

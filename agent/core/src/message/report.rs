@@ -33,6 +33,9 @@ pub struct Report {
     pub acknowledges: bool,
     /// Age of the newest transaction applied against the primary's, ms.
     pub lag_ms: Option<u64>,
+    /// Transactions of `position` that it has yet to apply (MySQL, MariaDB); `None`: not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unapplied: Option<u64>,
     /// What its transactions carry (see `Primary::origin`).
     pub origin: String,
     /// Identity of the database: system identifier (PostgreSQL), empty else.
@@ -74,6 +77,9 @@ pub struct Report {
     /// Whether its agent knows data that come to another major version ([`crate::state::Command::Upgrade`]).
     #[serde(default)]
     pub upgrades: bool,
+    /// Whether its agent knows [`crate::Settings::max_backlog_ms`].
+    #[serde(default)]
+    pub brakes: bool,
     /// Set when the agent wants to stop: a primary asks for a switchover.
     pub leaving: bool,
     /// How its data stand against the primary's. Filled in outside the core.

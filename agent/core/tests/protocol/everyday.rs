@@ -9,7 +9,8 @@ use regent_core::state::{Applied, Command, SyncMode, Tags};
 use regent_core::{ClusterState, Epoch, MemberId};
 
 use super::support::{
-    A, B, C, Machine, answer, appointment, at, ballot, facts, info, op, peer, position, promoted, renewal, serving, set_members,
+    A, B, C, Machine, answer, appointment, at, ballot, facts, info, leased, op, peer, position, promoted, renewal, serving,
+    set_members,
 };
 
 fn held(unfit: Option<Unfit>) -> OpOutcome {
@@ -62,7 +63,8 @@ fn lives(b: &mut Machine, replicas: &[PeerSummary], accounts: Result<(), &str>) 
     }
     let waits_at = replicas.iter().all(|replica| !replica.wants_reclone && !replica.wrong).then(|| "9".to_owned());
     outputs.extend(b.step(Input::Status(Box::new(ServerFacts { waits_at, ..facts(9) }))));
-    let attached = |replica: &PeerSummary| AttachedReplica { member: replica.member, acknowledges: true, streaming: true };
+    let attached =
+        |replica: &PeerSummary| AttachedReplica { member: replica.member, acknowledges: true, streaming: true, seeks: false };
     outputs.extend(b.step(Input::Attached(replicas.iter().map(attached).collect())));
     let mut wanted = Vec::new();
     while let Some(output) = outputs.pop() {
@@ -169,7 +171,7 @@ fn a_replica_that_is_well_and_has_no_stream_is_known_to_stand_outside() {
         stands(&mut b, &both(true), Ok(()));
     }
     assert_eq!(b.member.shut_out(at(b.now)), 0);
-    let attached = AttachedReplica { member: A, acknowledges: true, streaming: true };
+    let attached = AttachedReplica { member: A, acknowledges: true, streaming: true, seeks: false };
     b.step(Input::Attached(vec![attached]));
     assert_eq!(b.member.shut_out(at(b.now)), 1, "C tells that it is well");
     b.now += 60_000;
@@ -193,4 +195,53 @@ fn a_replica_with_wrong_rows_leaves_the_sync_set_while_another_is_to_spare() {
     assert!(leaves(&[peer(A, true), peer(MemberId(4), true)]));
     assert!(!leaves(&[peer(A, true)]), "A would be the only one");
     assert!(!leaves(&[]), "nobody else could acknowledge");
+}
+
+#[test]
+fn a_new_primary_of_mysql_asks_routers_for_room_until_a_replica_acknowledges() {
+    let awaits = |outputs: Vec<Output>| {
+        outputs.into_iter().find_map(|output| if let Output::Announce(said) = output { Some(said.awaits_replica) } else { None })
+    };
+    let attached =
+        |acknowledges, seeks| Input::Attached(vec![AttachedReplica { member: C, acknowledges, streaming: true, seeks }]);
+    let mut b = Machine::start(Record::default(), &serving());
+    let (id, _) = leased(&mut b).expect("it promotes");
+    assert_eq!(awaits(b.step(Input::OpDone { id, outcome: OpOutcome::Done })), Some(true));
+    assert_eq!(awaits(b.step(attached(false, false))), None);
+    assert_eq!(awaits(b.step(attached(true, true))), None);
+    assert_eq!(awaits(b.step(attached(true, false))), Some(false));
+    assert_eq!(awaits(b.step(attached(true, false))), None, "once");
+}
+
+/// The delay of commits after B has written 1000 transactions a second for a while, of which A and C have applied so many each.
+fn delay(state: ClusterState, applies: [u64; 2]) -> Option<Duration> {
+    let mut b = promoted();
+    b.step(Input::State(Arc::new(state)));
+    for half in 1..=8 {
+        b.now += 500;
+        let request = renewal(&b.step(Input::Tick)).expect("it renews");
+        b.step(Input::Status(Box::new(facts(half * 500))));
+        b.step(Input::Attached(
+            [A, C].map(|member| AttachedReplica { member, acknowledges: true, streaming: true, seeks: false }).into(),
+        ));
+        let told = |(member, applies): (MemberId, u64)| PeerSummary {
+            position: Some(position(half * 500)),
+            unapplied: Some(half * (1000 - applies) / 2),
+            ..peer(member, true)
+        };
+        let peers = [A, C].into_iter().zip(applies).map(told).collect();
+        b.step(Input::Renewed(RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 60_000, peers }));
+    }
+    b.member.commit_delay()
+}
+
+#[test]
+fn commits_are_slowed_down_where_that_is_asked_for_and_no_replica_that_could_take_over_keeps_up() {
+    assert_eq!(delay(state(), [500, 500]), None);
+    let mut state = state();
+    (state.settings.max_backlog_ms, state.sync.members) = (500, [A, C].into());
+    assert!(delay(state.clone(), [500, 500]) > Some(Duration::ZERO));
+    assert_eq!(delay(state.clone(), [500, 1000]), Some(Duration::ZERO));
+    state.members.get_mut(&C).expect("a member").tags.nofailover = true;
+    assert!(delay(state, [500, 1000]) > Some(Duration::ZERO));
 }

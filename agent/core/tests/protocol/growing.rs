@@ -39,7 +39,7 @@ fn hears(b: &mut Machine, attached: &[MemberId], acknowledges: bool) -> Vec<Outp
     let request = renewal(&outputs).expect("it renews");
     outputs.extend(b.step(Input::Renewed(RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 1000, peers })));
     outputs.extend(b.step(Input::Status(Box::new(facts(9)))));
-    let replica = |member: &MemberId| AttachedReplica { member: *member, acknowledges, streaming: true };
+    let replica = |member: &MemberId| AttachedReplica { member: *member, acknowledges, streaming: true, seeks: false };
     outputs.extend(b.step(Input::Attached(attached.iter().map(replica).collect())));
     outputs
 }

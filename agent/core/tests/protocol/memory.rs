@@ -148,7 +148,7 @@ fn the_primary_reads_a_new_floor_for_a_replica_that_has_lost_its_memory() {
             outputs.extend(b.step(Input::Renewed(RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 60_000, peers })));
         }
         outputs.extend(b.step(Input::Status(Box::new(facts(9)))));
-        let attached = |member| AttachedReplica { member, acknowledges: true, streaming: true };
+        let attached = |member| AttachedReplica { member, acknowledges: true, streaming: true, seeks: false };
         outputs.extend(b.step(Input::Attached([A, C].map(attached).to_vec())));
         while let Some(output) = outputs.pop() {
             match output {

@@ -41,7 +41,7 @@ fn a_server_that_somebody_made_writable_is_told_of_without_a_lease() {
 fn the_primary_tells_who_is_attached_without_asking_the_leader() {
     let mut b = promoted();
     assert_eq!(b.member.sync_attached(), None, "the server was not asked yet");
-    let replica = AttachedReplica { member: C, acknowledges: true, streaming: true };
+    let replica = AttachedReplica { member: C, acknowledges: true, streaming: true, seeks: false };
     b.step(member::Input::Attached(vec![replica]));
     assert_eq!(b.member.sync_attached(), Some(1));
 }

@@ -225,6 +225,10 @@ impl Engine for Mariadb {
         self.takes_ours(member, at, Call::new("ask whether the server takes clients' addresses", deadline)).await
     }
 
+    async fn delay_commits(&self, delay: Duration, deadline: Duration) -> Result<(), EngineError> {
+        self.brake.set(&self.control, delay, &Call::new("delay commits", deadline)).await
+    }
+
     async fn keep_places(&self, outside: usize, deadline: Duration) -> Result<(), EngineError> {
         self.places.keep(&self.control, outside, &Call::new("keep places for replicas", deadline)).await
     }

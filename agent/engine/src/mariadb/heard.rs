@@ -57,6 +57,7 @@ impl Mariadb {
             silent_ms,
             receives,
             lag_ms: if applied { 0 } else { channel.behind_seconds.unwrap_or(0).max(1) * 1000 },
+            unapplied: (channel.delay_seconds == 0).then(|| state::short_of(&now.slave_pos, &channel.received)),
             error: match channel.error() {
                 none if none.is_empty() && channel.connected() && !channel.applier => "the applier does not run".to_owned(),
                 error => error,

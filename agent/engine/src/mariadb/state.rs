@@ -107,6 +107,13 @@ pub(super) fn reached(position: &str, goal: &str) -> bool {
     numbers(goal).iter().all(|(domain, number)| mine.get(domain).is_some_and(|newest| newest >= number))
 }
 
+/// By how many transactions it has not.
+pub(super) fn short_of(position: &str, goal: &str) -> u64 {
+    let mine = numbers(position);
+    let short = |(domain, number): (u64, u64)| number.saturating_sub(mine.get(&domain).copied().unwrap_or_default());
+    numbers(goal).into_iter().map(short).fold(0, u64::saturating_add)
+}
+
 // === impl Snapshot ===
 
 impl Snapshot {

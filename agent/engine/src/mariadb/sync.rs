@@ -32,7 +32,7 @@ async fn dump_threads(sql: &mut Session, call: &Call) -> Result<Vec<DumpThread>,
         .map(|row| {
             let state = row.text("state");
             let streaming = state.contains("sent all binlog") || state.contains("Sending binlog event");
-            let replica = |(member, acknowledges)| Attached { member, acknowledges, streaming };
+            let replica = |(member, acknowledges)| Attached { member, acknowledges, streaming, seeks: false };
             let user = row.text("user");
             DumpThread { id: row.number("id").unwrap_or(0), user: user.to_owned(), replica: member_of(user).map(replica) }
         })

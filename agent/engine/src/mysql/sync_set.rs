@@ -42,7 +42,9 @@ impl Mysql {
             };
             // A replica that came back may be listed twice, until the server has noticed that the old stream is dead.
             match found.iter_mut().find(|other| other.member == replica.member) {
-                Some(other) => other.acknowledges |= replica.acknowledges,
+                Some(other) => {
+                    (other.acknowledges, other.seeks) = (other.acknowledges || replica.acknowledges, other.seeks && replica.seeks)
+                }
                 None => found.push(replica),
             }
         }
@@ -136,5 +138,5 @@ fn attached(row: &Row) -> Option<Attached> {
     let member = row.text("user").strip_prefix("regent_m")?.parse().ok().map(MemberId)?;
     // Before its first event a stream looks for the place to start from.
     let streaming = ["sent all", "Sending binlog"].iter().any(|words| row.text("state").contains(words));
-    Some(Attached { member, acknowledges: row.flag("acknowledges"), streaming })
+    Some(Attached { member, acknowledges: row.flag("acknowledges"), streaming, seeks: !row.text("state").contains("sent all") })
 }

@@ -288,7 +288,7 @@ impl Postgres {
                     known.acknowledges |= acknowledges;
                     known.streaming |= streaming;
                 }
-                None => attached.push(Attached { member, acknowledges, streaming }),
+                None => attached.push(Attached { member, acknowledges, streaming, seeks: false }),
             }
         }
         if let Err(error) = self.tend_slots(&mut session, &flushed).await {

@@ -83,6 +83,7 @@ impl Postgres {
                 .filter(|_| connected)
                 .map_or_else(|| to_u64(silent), |ms| ms.max(0.0) as u64),
             lag_ms: row.parse::<f64>("lag_ms").map_or(0, |ms| ms.max(0.0) as u64),
+            unapplied: None,
             error,
             diverged: diverged.is_some(),
         }

@@ -286,8 +286,12 @@ impl Cluster {
 
     /// Waits until exactly these (member, acknowledges) stream from `primary`: a server forgets a former stream a moment later.
     pub(crate) async fn attached(&self, primary: usize, wanted: &[(u64, bool)]) {
-        let stream =
-            |(id, acknowledges): &(u64, bool)| Attached { member: MemberId(*id), acknowledges: *acknowledges, streaming: true };
+        let stream = |(id, acknowledges): &(u64, bool)| Attached {
+            member: MemberId(*id),
+            acknowledges: *acknowledges,
+            streaming: true,
+            seeks: false,
+        };
         let wanted: Vec<Attached> = wanted.iter().map(stream).collect();
         until("the attached replicas", async || {
             let mut found = self.engine(primary).attached(LONG).await.expect("attached");

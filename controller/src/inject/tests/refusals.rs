@@ -174,6 +174,15 @@ fn annotations_that_cannot_be_obeyed_are_refused() {
 }
 
 #[test]
+fn a_setting_that_postgres_does_not_have_is_refused_before_an_agent_would() {
+    let mut pod = mysql();
+    pod["spec"]["containers"][0]["image"] = json!("postgres:17");
+    pod["metadata"]["annotations"] =
+        json!({ "regent.dev/settings": "{\"max_backlog_ms\":500}", "regent.dev/data-dir": "/var/lib/mysql" });
+    refused(&pod, "BadAnnotation", "is for MySQL and MariaDB");
+}
+
+#[test]
 fn an_object_that_is_no_pod_is_refused() {
     refused(&json!({ "metadata": {} }), "UnreadablePod", "spec");
     refused(&json!({ "spec": { "containers": 7 } }), "UnreadablePod", "cannot be read");

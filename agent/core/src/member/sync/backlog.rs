@@ -146,6 +146,7 @@ mod tests {
             wants_reclone: false,
             position: Some(position(held)),
             lag_ms: Some(lag_ms),
+            unapplied: None,
             receives: false,
             memory: crate::message::Memory::Whole,
             wrong: false,

@@ -1,0 +1,79 @@
+//! Commits that wait, so that replicas keep up. Both servers can do that to make groups of commits larger, which replicas apply the faster.
+//!
+//! Two variables say so: for how long, and how many commits end the wait. Regent's number of them is its mark: by that an agent knows a
+//! delay that the one before it has left, and a server without it is never changed but to brake.
+
+use std::time::Duration;
+
+use regent_core::EngineKind;
+use regent_core::server_settings::plain_name;
+use tokio::sync::Mutex;
+
+use crate::config::Config;
+use crate::error::{EngineError, Fault};
+use crate::my_session::{Call, Kept};
+
+/// More commits than ever wait together, and no number that a person would choose.
+const MARK: u64 = 99_997;
+
+/// The delay of one server.
+pub(crate) struct Brake {
+    /// Of the number of commits, and of the time in µs.
+    names: [&'static str; 2],
+    /// What people had set, as SQL: by the server's settings, until it was seen.
+    own: Mutex<[String; 2]>,
+}
+
+// === impl Brake ===
+
+impl Brake {
+    pub(crate) fn of(kind: EngineKind, config: &Config) -> Self {
+        let names = match kind {
+            EngineKind::Mariadb => ["binlog_commit_wait_count", "binlog_commit_wait_usec"],
+            _ => ["binlog_group_commit_sync_no_delay_count", "binlog_group_commit_sync_delay"],
+        };
+        Self { names, own: Mutex::new(names.map(|name| given(config, name))) }
+    }
+
+    /// See [`crate::Engine::delay_commits`].
+    pub(crate) async fn set(&self, kept: &Kept, delay: Duration, call: &Call) -> Result<(), EngineError> {
+        let (mut own, [count, time]) = (self.own.lock().await, self.names);
+        let mut session = kept.lock(call).await?;
+        let row = session.row(call, &format!("SELECT @@GLOBAL.{count} AS commits, @@GLOBAL.{time} AS us")).await?;
+        let Some((commits, us)) = row.and_then(|row| row.number("commits").zip(row.number("us"))) else {
+            return Err(call.error(Fault::Server, "the server does not tell how long its commits wait"));
+        };
+        if commits != MARK {
+            *own = [commits, us].map(|number| number.to_string());
+        }
+        // MySQL waits in tenths of it.
+        let us = delay.as_micros().next_multiple_of(10);
+        // The mark comes first and goes last.
+        let sql = match (delay.is_zero(), commits == MARK) {
+            (true, false) => return Ok(()),
+            (true, true) => format!("SET GLOBAL {time} = {}, GLOBAL {count} = {}", own[1], own[0]),
+            (false, _) => format!("SET GLOBAL {count} = {MARK}, GLOBAL {time} = {us}"),
+        };
+        Ok(session.run(call, &sql).await?)
+    }
+}
+
+/// The number that people have given in the server's settings, or the server's own.
+fn given(config: &Config, name: &str) -> String {
+    let given = config.server_settings.iter().rfind(|(given, _)| plain_name(given).trim_start_matches("loose_") == name);
+    given
+        .and_then(|(_, value)| value.trim().parse::<u64>().ok())
+        .map_or_else(|| "DEFAULT".to_owned(), |number| number.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::tests::config;
+
+    #[test]
+    fn a_delay_that_another_agent_has_left_gives_way_to_the_servers_settings() {
+        let brake = Brake::of(EngineKind::Mysql, &config(&[("loose-binlog-group-commit-sync-delay", "500")]));
+        assert_eq!(brake.own.into_inner(), ["DEFAULT", "500"]);
+    }
+}
