@@ -30,7 +30,7 @@ pub struct Settings {
     /// Whether servers write what readers of changes need (PostgreSQL). Written as the one before.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub change_data_capture: bool,
-    /// Commits are slowed down while no replica could apply what it holds within this (MySQL, MariaDB); 0: never. Written as the one before.
+    /// Commits are slowed down so that a replica can apply what it holds within this (MySQL, MariaDB); 0: never. Written as the one before.
     #[serde(skip_serializing_if = "is_off")]
     pub max_backlog_ms: u64,
     /// How long a primary may write after its last confirmed renewal was sent. Default 3 s.

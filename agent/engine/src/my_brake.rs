@@ -20,8 +20,29 @@ const MARK: u64 = 99_997;
 pub(crate) struct Brake {
     /// Of the number of commits, and of the time in µs.
     names: [&'static str; 2],
-    /// What people had set, as SQL: by the server's settings, until it was seen.
-    own: Mutex<[String; 2]>,
+    known: Mutex<Known>,
+}
+
+/// What is people's of the two, and what Regent's.
+struct Known {
+    /// What people have set, as SQL: by the server's settings, until it was seen.
+    own: [String; 2],
+    /// The time that this agent has set, and the one before: it may not have been taken.
+    set: Vec<u64>,
+}
+
+// === impl Known ===
+
+impl Known {
+    /// Notes what people have set, also while the brake is on; which of the two are Regent's.
+    fn see(&mut self, commits: u64, us: u64) -> [bool; 2] {
+        let is_marked = commits == MARK;
+        let is_ours = [is_marked, if self.set.is_empty() { is_marked } else { self.set.contains(&us) }];
+        for ((own, seen), _) in self.own.iter_mut().zip([commits, us]).zip(is_ours).filter(|(_, is_ours)| !is_ours) {
+            *own = seen.to_string();
+        }
+        is_ours
+    }
 }
 
 // === impl Brake ===
@@ -32,29 +53,30 @@ impl Brake {
             EngineKind::Mariadb => ["binlog_commit_wait_count", "binlog_commit_wait_usec"],
             _ => ["binlog_group_commit_sync_no_delay_count", "binlog_group_commit_sync_delay"],
         };
-        Self { names, own: Mutex::new(names.map(|name| given(config, name))) }
+        Self { names, known: Mutex::new(Known { own: names.map(|name| given(config, name)), set: Vec::new() }) }
     }
 
     /// See [`crate::Engine::delay_commits`].
     pub(crate) async fn set(&self, kept: &Kept, delay: Duration, call: &Call) -> Result<(), EngineError> {
-        let (mut own, [count, time]) = (self.own.lock().await, self.names);
         let mut session = kept.lock(call).await?;
+        let (mut known, [count, time]) = (self.known.lock().await, self.names);
         let row = session.row(call, &format!("SELECT @@GLOBAL.{count} AS commits, @@GLOBAL.{time} AS us")).await?;
-        let Some((commits, us)) = row.and_then(|row| row.number("commits").zip(row.number("us"))) else {
+        let Some((commits, before)) = row.and_then(|row| row.number("commits").zip(row.number("us"))) else {
             return Err(call.error(Fault::Server, "the server does not tell how long its commits wait"));
         };
-        if commits != MARK {
-            *own = [commits, us].map(|number| number.to_string());
+        let is_ours = known.see(commits, before);
+        // The mark comes first and goes last.
+        if delay.is_zero() {
+            if is_ours.contains(&true) {
+                session.run(call, &format!("SET GLOBAL {time} = {}, GLOBAL {count} = {}", known.own[1], known.own[0])).await?;
+            }
+            known.set.clear();
+            return Ok(());
         }
         // MySQL waits in tenths of it.
-        let us = delay.as_micros().next_multiple_of(10);
-        // The mark comes first and goes last.
-        let sql = match (delay.is_zero(), commits == MARK) {
-            (true, false) => return Ok(()),
-            (true, true) => format!("SET GLOBAL {time} = {}, GLOBAL {count} = {}", own[1], own[0]),
-            (false, _) => format!("SET GLOBAL {count} = {MARK}, GLOBAL {time} = {us}"),
-        };
-        Ok(session.run(call, &sql).await?)
+        let us = u64::try_from(delay.as_micros().next_multiple_of(10)).unwrap_or(u64::MAX);
+        known.set = if is_ours[1] { vec![before, us] } else { vec![us] };
+        Ok(session.run(call, &format!("SET GLOBAL {count} = {MARK}, GLOBAL {time} = {us}")).await?)
     }
 }
 
@@ -74,6 +96,6 @@ mod tests {
     #[test]
     fn a_delay_that_another_agent_has_left_gives_way_to_the_servers_settings() {
         let brake = Brake::of(EngineKind::Mysql, &config(&[("loose-binlog-group-commit-sync-delay", "500")]));
-        assert_eq!(brake.own.into_inner(), ["DEFAULT", "500"]);
+        assert_eq!(brake.known.into_inner().own, ["DEFAULT", "500"]);
     }
 }

@@ -364,7 +364,11 @@ impl Engine for Mysql {
     async fn hand_on(&self, runs_on: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("leave the server to another agent", deadline);
         self.forget_certificate(runs_on, &call).await?;
-        if runs_on { self.places.keep(&self.control, 0, &call).await } else { Ok(()) }
+        if !runs_on {
+            return Ok(());
+        }
+        self.brake.set(&self.control, Duration::ZERO, &call).await?;
+        self.places.keep(&self.control, 0, &call).await
     }
 
     async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError> {

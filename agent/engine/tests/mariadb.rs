@@ -447,6 +447,11 @@ async fn a_replica_gets_in_again_when_clients_have_taken_every_connection() {
     support::places::work(&MARIADB, "mariadb-places").await;
 }
 
+#[tokio::test]
+async fn commits_wait_as_long_as_they_are_told_and_what_people_have_set_counts_afterwards() {
+    support::brake::works(&MARIADB, "mariadb-brake").await;
+}
+
 /// With a policy for passwords.
 const CHECKS: Recipe = Recipe { server_settings: &[("plugin_load_add", "simple_password_check")], ..MARIADB };
 

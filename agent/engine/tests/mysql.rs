@@ -186,6 +186,11 @@ async fn a_replica_gets_in_again_when_clients_have_taken_every_connection() {
 }
 
 #[tokio::test]
+async fn commits_wait_as_long_as_they_are_told_and_what_people_have_set_counts_afterwards() {
+    support::brake::works(&MYSQL, "mysql-brake").await;
+}
+
+#[tokio::test]
 async fn binary_logs_that_are_in_no_backup_outlive_their_time() {
     support::kept_log::work(&MYSQL, "mysql-kept").await;
 }

@@ -41,6 +41,8 @@ const CONNECT_MAX: Duration = Duration::from_secs(2);
 /// First and longest pause between two attempts to connect to the same address.
 const RETRY_FIRST: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_millis(200);
+/// Whose patience ends within this makes no room for a replica.
+const LAST_MOMENT: Duration = Duration::from_secs(1);
 
 /// Which servers a port leads to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -173,11 +175,15 @@ impl Port {
         let mut route = self.table.clone();
         let mut hold = Hold::new(Arc::clone(&self.places), from, self.patience);
         let (mut pause, mut limit) = (RETRY_FIRST, CONNECT_FIRST);
-        let (mut place_in_line, mut is_admitted) = (None, self.kind == Kind::ReadOnly);
+        let (mut place_in_line, mut admitted_in) = (None, None);
         loop {
             let table = Arc::clone(&route.borrow_and_update());
-            is_admitted = is_admitted || table.admits();
-            let leads = is_admitted && self.leads_somewhere(&table);
+            // Of each epoch anew: whoever came a moment after a primary's death was let in to that one.
+            let token = Some(table.route.token);
+            if admitted_in != token && (self.kind == Kind::ReadOnly || table.admits(hold.left() < LAST_MOMENT)) {
+                admitted_in = token;
+            }
+            let leads = admitted_in == token && self.leads_somewhere(&table);
             // Nobody sits who waits for a server.
             let seat = leads.then(|| place_in_line.take().unwrap_or_else(|| self.seats.enter(from)));
             let waits = seat.as_ref().is_some_and(|seat| !seat.is_taken());

@@ -74,10 +74,10 @@ impl Table {
         Ok((Self { route, primary_cut, replica_cuts, first }, cuts))
     }
 
-    /// Whether one more client may go to the primary; counts it where only the first may.
-    pub(crate) fn admits(&self) -> bool {
+    /// Whether one more client may go to the primary; counts it where only the first may, unless it `cannot_wait`.
+    pub(crate) fn admits(&self, cannot_wait: bool) -> bool {
         self.route.writable_address().is_some()
-            && (!self.route.awaits_replica || self.first.fetch_add(1, Ordering::Relaxed) < FIRST)
+            && (!self.route.awaits_replica || cannot_wait || self.first.fetch_add(1, Ordering::Relaxed) < FIRST)
     }
 }
 

@@ -145,6 +145,26 @@ async fn while_a_new_primary_awaits_its_replica_two_clients_get_in_and_readers()
 }
 
 #[tokio::test]
+async fn clients_that_were_led_to_a_dead_primary_count_among_the_first_of_the_next() {
+    let (router, handle, registry) = start(options());
+    let ((_socket, dead), a) = (silent(), server(b'A').await);
+    handle.set(route(1, 1, &dead, true));
+    let held = || figure(&registry, "regent_router_held_connections", "read_write");
+    let mut clients = Vec::new();
+    for _ in 0..5 {
+        clients.push(connect(&router).await);
+    }
+    until("all are held", || held() == 5.0).await;
+    handle.set(Route { awaits_replica: true, ..route(2, 2, &a, true) });
+    let mut waiting = 0;
+    until("two are let in", || held() <= 3.0).await;
+    for client in &mut clients {
+        waiting += usize::from(stays_held(client).await);
+    }
+    assert_eq!(waiting, 3);
+}
+
+#[tokio::test]
 async fn a_client_that_spoke_first_while_it_was_held_is_heard() {
     let (router, handle, _) = start(options());
     let a = server(b'A').await;

@@ -157,7 +157,14 @@ pub(super) struct Asker<'a> {
 impl Asker<'_> {
     fn request(&self) -> PeerRequest {
         let (info, engine) = (self.config.own_info(), self.config.engine);
-        PeerRequest::Join(Box::new(Join { directory: self.directory, id: self.id, info, engine, reads_all_settings: true }))
+        PeerRequest::Join(Box::new(Join {
+            directory: self.directory,
+            id: self.id,
+            info,
+            engine,
+            reads_all_settings: true,
+            brakes: true,
+        }))
     }
 
     /// Whether the leader, if one is known, still counts this member in; what it would say otherwise a round brings.

@@ -77,7 +77,7 @@ async fn decide(shared: &Shared, state: &ClusterState, join: Join) -> JoinReply 
     if created.engine != join.engine {
         return JoinReply::Never(format!("this cluster is {}, the member is {}", created.engine, join.engine));
     }
-    if !state.settings.are_plain() && !join.reads_all_settings {
+    if (!state.settings.are_plain() && !join.reads_all_settings) || (state.settings.max_backlog_ms > 0 && !join.brakes) {
         let why = "its agent is too old for this cluster's log, which has settings that it does not know: upgrade the agent";
         return JoinReply::NotYet(why.to_owned());
     }

@@ -3,58 +3,40 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use regent_chaos::suite::{change_settings, switch_over};
+use regent_chaos::suite::change_settings;
 use regent_chaos::workload::{Load, Session, Workload};
-use regent_core::view::ClusterView;
 use regent_core::{EngineKind, MemberId};
 
 use super::{ANSWERED, Day, SHOWN, WHOLE};
 
 /// What each group of commits takes on a slow replica, µs.
 const SLOW: u32 = 200_000;
-/// A replica that is so near can take over.
-const NEAR_MS: u64 = 500;
 
 // === impl Day ===
 
 impl Day {
-    /// With `max_backlog_ms` commits wait, and no server keeps the delay: neither one that hands over, nor one whose cluster drops the setting.
+    /// With `max_backlog_ms` commits wait, and without it no more, while the replicas are as slow as ever.
     pub(super) async fn slow_appliers(&self) -> Result<()> {
         println!("replicas apply too slowly");
         change_settings(&self.cluster, r#"{"max_backlog_ms":200}"#).await?;
-        let first = self.outrun().await?;
-        let near = |view: &ClusterView| view.members.iter().all(|member| member.lag_ms.is_none_or(|lag| lag < NEAR_MS));
-        let before = self.cluster.wait_until("replicas have applied what they hold", SHOWN, near).await?;
-        switch_over(&self.cluster, None).await?;
-        let after = self.cluster.wait_served_after(before.epoch, SHOWN).await?;
-        ensure!(after.primary != Some(first), "the switchover was rolled back");
-        self.waits(first, false).await.context("as a replica")?;
-        let second = self.outrun().await?;
-        change_settings(&self.cluster, r#"{"max_backlog_ms":null}"#).await?;
-        self.waits(second, false).await.context("without the setting")?;
-        self.whole().await
-    }
-
-    /// Has clients write until the primary's commits wait; returns that one, with replicas that are fast again.
-    async fn outrun(&self) -> Result<MemberId> {
-        let view = self.cluster.wait_healthy(WHOLE).await?;
-        let primary = view.primary.context("the primary")?;
+        let primary = self.cluster.wait_healthy(WHOLE).await?.primary.context("the primary")?;
         self.slow_replicas(primary, true).await?;
         let clients = Workload::start(&self.targets, &self.record, Load::clients(32).among(32))?;
-        let waits = async {
+        let braked = async {
             let asked = Instant::now();
             while self.metric(primary, "regent_commit_delay_seconds", "").await? < 0.03 {
                 ensure!(asked.elapsed() < SHOWN, "commits of {primary} are not slowed down");
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
-            self.waits(primary, true).await
+            self.waits(primary, true).await?;
+            change_settings(&self.cluster, r#"{"max_backlog_ms":null}"#).await?;
+            self.waits(primary, false).await.context("without the setting")
         };
-        let waits = waits.await;
-        self.slow_replicas(primary, false).await?;
+        let braked = braked.await;
         clients.stop().await?;
-        waits?;
-        ensure!(self.cluster.view().await?.epoch == view.epoch, "a primary that waits was replaced");
-        Ok(primary)
+        self.slow_replicas(primary, false).await?;
+        braked?;
+        self.whole().await
     }
 
     async fn slow_replicas(&self, primary: MemberId, slow: bool) -> Result<()> {

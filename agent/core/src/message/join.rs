@@ -22,6 +22,9 @@ pub struct Join {
     /// Whether its agent can read settings that are not [plain](crate::Settings::are_plain); older ones do not say so.
     #[serde(default)]
     pub reads_all_settings: bool,
+    /// See [`super::Report::brakes`].
+    #[serde(default)]
+    pub brakes: bool,
 }
 
 /// The answer to a [`Join`].

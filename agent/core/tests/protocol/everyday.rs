@@ -213,8 +213,8 @@ fn a_new_primary_of_mysql_asks_routers_for_room_until_a_replica_acknowledges() {
     assert_eq!(awaits(b.step(attached(true, false))), None, "once");
 }
 
-/// The delay of commits after B has written 1000 transactions a second for a while, of which A and C have applied so many each.
-fn delay(state: ClusterState, applies: [u64; 2]) -> Option<Duration> {
+/// B after it has written 1000 transactions a second for a while, of which A and C have applied so many each.
+fn ahead(state: ClusterState, applies: [u64; 2]) -> Machine {
     let mut b = promoted();
     b.step(Input::State(Arc::new(state)));
     for half in 1..=8 {
@@ -232,16 +232,20 @@ fn delay(state: ClusterState, applies: [u64; 2]) -> Option<Duration> {
         let peers = [A, C].into_iter().zip(applies).map(told).collect();
         b.step(Input::Renewed(RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 60_000, peers }));
     }
-    b.member.commit_delay()
+    b
 }
 
 #[test]
 fn commits_are_slowed_down_where_that_is_asked_for_and_no_replica_that_could_take_over_keeps_up() {
+    let delay = |state, applies| ahead(state, applies).member.commit_delay();
     assert_eq!(delay(state(), [500, 500]), None);
     let mut state = state();
     (state.settings.max_backlog_ms, state.sync.members) = (500, [A, C].into());
     assert!(delay(state.clone(), [500, 500]) > Some(Duration::ZERO));
     assert_eq!(delay(state.clone(), [500, 1000]), Some(Duration::ZERO));
     state.members.get_mut(&C).expect("a member").tags.nofailover = true;
-    assert!(delay(state, [500, 1000]) > Some(Duration::ZERO));
+    let mut b = ahead(state, [500, 1000]);
+    assert!(b.member.commit_delay() > Some(Duration::ZERO));
+    b.step(Input::Exited { reason: "killed".to_owned() });
+    assert_eq!(b.member.commit_delay(), Some(Duration::ZERO), "only while it serves");
 }

@@ -258,7 +258,12 @@ impl Engine for Mariadb {
     }
 
     async fn hand_on(&self, runs_on: bool, deadline: Duration) -> Result<(), EngineError> {
-        if runs_on { self.keep_places(0, deadline).await } else { Ok(()) }
+        if !runs_on {
+            return Ok(());
+        }
+        let call = Call::new("leave the server to another agent", deadline);
+        self.brake.set(&self.control, Duration::ZERO, &call).await?;
+        self.places.keep(&self.control, 0, &call).await
     }
 
     async fn prepare_stop(&self, _deadline: Duration) -> Result<(), EngineError> {

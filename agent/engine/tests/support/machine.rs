@@ -9,6 +9,7 @@
 //! Nothing is skipped: a root file system that cannot be had fails the test.
 #![allow(dead_code)]
 
+pub(crate) mod brake;
 pub(crate) mod cluster;
 pub(crate) mod compared;
 pub(crate) mod contents;
