@@ -13,6 +13,7 @@
 pub mod ask;
 mod book;
 mod budget;
+mod connection;
 mod donation;
 mod error;
 mod link;

@@ -103,6 +103,8 @@ impl Timings {
             install_snapshot_timeout: (5 * self.election_max_ms).max(2000),
             // A peer that comes back is found again within one election time-out.
             backoff: format!("{0}ms {1}ms ...{2}ms", self.heartbeat_ms, 2 * self.heartbeat_ms, self.election_max_ms),
+            // Times of entries, for statistics that nobody reads.
+            log_stage_capacity: Some(1),
             ..Config::default()
         }
     }

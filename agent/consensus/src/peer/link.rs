@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::client::conn::http1;
+use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use regent_core::MemberId;
 use rustls::pki_types::ServerName;
@@ -16,7 +16,9 @@ use tokio::net::TcpStream;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
+use super::connection::{Answer, Connection, Failed, Idle};
 use super::socket;
 use super::{Book, CallError, Class, TIMEOUT_HEADER};
 use crate::tls::{PeerName, Tls};
@@ -27,7 +29,7 @@ const PARALLEL: usize = 16;
 /// Connections kept for the next exchange.
 const IDLE_MAX: usize = 2;
 
-type Connection = SendRequest<Full<Bytes>>;
+type Stream = Box<TlsStream<TcpStream>>;
 
 /// The connections of one class to one peer.
 pub(crate) struct Link {
@@ -36,21 +38,10 @@ pub(crate) struct Link {
     tls: Tls,
     book: Arc<Book>,
     dead_after: Duration,
-    idle: Mutex<Vec<Connection>>,
+    idle: Mutex<Vec<Idle<Stream>>>,
     slots: Semaphore,
     /// Told of the end of each connection.
     ended: Arc<Notify>,
-}
-
-/// An answer, whatever it says.
-pub(crate) struct Answer {
-    pub(crate) status: StatusCode,
-    pub(crate) body: Bytes,
-}
-
-enum Failed {
-    NotSent(String),
-    Sent(String),
 }
 
 // === impl Link ===
@@ -100,7 +91,7 @@ impl Link {
                 return Ok(());
             }
         }
-        let connection = tokio::time::timeout(timeout, Box::pin(self.dial())).await.map_err(|_| "timed out".to_owned())??;
+        let connection = tokio::time::timeout(timeout, self.connect()).await.map_err(|_| "timed out".to_owned())??;
         self.put_back(connection);
         Ok(())
     }
@@ -114,7 +105,10 @@ impl Link {
     pub(super) async fn open(&self, path: &str, timeout: Duration) -> Result<Response<Incoming>, CallError> {
         let unreachable = |reason| CallError::Unreachable { to: self.to, reason };
         let exchange = async {
-            let mut connection = self.dial().await.map_err(unreachable)?;
+            let stream = TokioIo::new(self.dial().await.map_err(unreachable)?);
+            let (mut connection, http) = http1::handshake(stream).await.map_err(|error| unreachable(error.to_string()))?;
+            // Ends with the body, whose reader hears of its errors.
+            tokio::spawn(http);
             let request = self.request(Method::GET, path, Bytes::new(), timeout).map_err(unreachable)?;
             connection.send_request(request).await.map_err(|error| CallError::Broken { to: self.to, reason: error.to_string() })
         };
@@ -126,35 +120,25 @@ impl Link {
         let mut reused = self.take_idle().await;
         loop {
             let fresh = reused.is_none();
-            let mut connection = match reused.take() {
+            let connection = match reused.take() {
                 Some(connection) => connection,
-                // A handshake is large, and rare.
-                None => Box::pin(self.dial()).await.map_err(Failed::NotSent)?,
+                None => self.connect().await.map_err(Failed::NotSent)?,
             };
             let left = deadline.saturating_duration_since(Instant::now());
             let request = self.request(Method::POST, path, body.clone(), left).map_err(Failed::NotSent)?;
             sent.store(true, Ordering::Relaxed);
-            match connection.try_send_request(request).await {
-                Ok(response) => return self.finish(connection, response).await,
-                // The peer had closed the kept connection: nothing was sent.
-                Err(mut error) if error.message().is_some() => {
-                    sent.store(false, Ordering::Relaxed);
-                    let _ = error.take_message();
-                    if fresh {
-                        return Err(Failed::NotSent(error.into_error().to_string()));
+            match Box::pin(connection.exchange(request, self.class.body_max())).await {
+                Ok((answer, kept)) => {
+                    if let Some(connection) = kept {
+                        self.put_back(connection);
                     }
+                    return Ok(answer);
                 }
-                Err(error) => return Err(Failed::Sent(error.into_error().to_string())),
+                // The peer had closed the kept connection.
+                Err(Failed::NotSent(_)) if !fresh => sent.store(false, Ordering::Relaxed),
+                Err(failed) => return Err(failed),
             }
         }
-    }
-
-    async fn finish(&self, connection: Connection, response: Response<Incoming>) -> Result<Answer, Failed> {
-        let status = response.status();
-        let body = Limited::new(response.into_body(), self.class.body_max()).collect().await;
-        let body = body.map_err(|error| Failed::Sent(error.to_string()))?.to_bytes();
-        self.put_back(connection);
-        Ok(Answer { status, body })
     }
 
     fn request(&self, method: Method, path: &str, body: Bytes, timeout: Duration) -> Result<Request<Full<Bytes>>, String> {
@@ -167,28 +151,33 @@ impl Link {
             .map_err(|error| error.to_string())
     }
 
-    async fn take_idle(&self) -> Option<Connection> {
+    async fn take_idle(&self) -> Option<Connection<Stream>> {
         loop {
-            let mut connection = self.idle().pop()?;
-            if !connection.is_closed() && connection.ready().await.is_ok() {
+            let idle = self.idle().pop()?;
+            if let Some(connection) = idle.wake().await {
                 return Some(connection);
             }
         }
     }
 
-    fn put_back(&self, connection: Connection) {
+    fn put_back(&self, connection: Connection<Stream>) {
         let mut idle = self.idle();
-        if idle.len() < IDLE_MAX && !connection.is_closed() {
-            idle.push(connection);
+        if idle.len() < IDLE_MAX {
+            idle.push(connection.rest());
         }
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<Connection>> {
+    fn idle(&self) -> MutexGuard<'_, Vec<Idle<Stream>>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A new connection to the member that this link is for: its certificate must say so.
-    async fn dial(&self) -> Result<Connection, String> {
+    async fn connect(&self) -> Result<Connection<Stream>, String> {
+        // A handshake is large, and rare.
+        Ok(Connection::new(Box::pin(self.dial()).await?, Arc::clone(&self.ended)))
+    }
+
+    /// A new stream to the member that this link is for: its certificate must say so.
+    async fn dial(&self) -> Result<Stream, String> {
         let address = self.book.find(self.to).await?;
         let stream = TcpStream::connect(address).await.map_err(|error| format!("connect to {address}: {error}"))?;
         socket::tune(&stream, self.dead_after).map_err(|error| format!("set socket options: {error}"))?;
@@ -199,15 +188,6 @@ impl Link {
         if peer.member() != Some(self.to) {
             return Err(format!("{address} is {peer}, not {}", self.to));
         }
-        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-        // Ends with the sender, or when the connection breaks.
-        let ended = Arc::clone(&self.ended);
-        tokio::spawn(async move {
-            if let Err(error) = connection.await {
-                tracing::debug!(%error, "Connection to a peer ended");
-            }
-            ended.notify_one();
-        });
-        Ok(sender)
+        Ok(Box::new(stream))
     }
 }

@@ -17,7 +17,7 @@ use regent_core::MemberId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::link::Answer;
+use super::connection::Answer;
 use super::{Class, Peers};
 use crate::raft::{Snapshot, SnapshotMeta, Types, Vote};
 

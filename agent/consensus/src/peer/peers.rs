@@ -11,8 +11,9 @@ use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest};
 use tokio::sync::Notify;
 
+use super::connection::Answer;
 use super::donation::Donation;
-use super::link::{Answer, Link};
+use super::link::Link;
 use super::{Book, CallError, Class};
 use crate::tls::Tls;
 

@@ -29,7 +29,8 @@ pub(crate) struct LogStore {
 /// What the disk holds or is about to hold.
 #[derive(Default)]
 struct Mirror {
-    log: BTreeMap<u64, Entry>,
+    /// Entries as they are written: a fraction of what they take when they are decoded, and most are never read again.
+    log: BTreeMap<u64, (LogId, Vec<u8>)>,
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
@@ -48,7 +49,7 @@ impl LogStore {
             purged: meta(PURGED).map(|bytes| decode(PURGED, bytes)).transpose()?,
         };
         for (index, bytes) in &contents.log {
-            mirror.log.insert(*index, decode(&format!("log entry {index}"), bytes)?);
+            mirror.log.insert(*index, (entry(*index, bytes)?.log_id(), bytes.clone()));
         }
         mirror.check()?;
         Ok(Self { disk, mirror: Arc::new(RwLock::new(mirror)) })
@@ -88,7 +89,7 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        Ok(self.read()?.log.range(range).map(|(_, entry)| entry.clone()).collect())
+        self.read()?.log.range(range).map(|(index, (_, bytes))| entry(*index, bytes)).collect()
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
@@ -101,7 +102,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let mirror = self.read()?;
-        let last = mirror.log.values().next_back().map(|entry| entry.log_id()).or(mirror.purged);
+        let last = mirror.log.values().next_back().map(|(id, _)| *id).or(mirror.purged);
         Ok(LogState { last_purged_log_id: mirror.purged, last_log_id: last })
     }
 
@@ -136,9 +137,9 @@ impl RaftLogStorage<Types> for LogStore {
         {
             let mut mirror = self.edit()?;
             for entry in entries {
-                let index = entry.log_id().index;
-                change.entries.push((index, encode(&entry)?));
-                mirror.log.insert(index, entry);
+                let (id, bytes) = (entry.log_id(), encode(&entry)?);
+                mirror.log.insert(id.index, (id, bytes.clone()));
+                change.entries.push((id.index, bytes));
             }
         }
         self.disk.submit(change, Box::new(move |result| callback.io_completed(result))).await
@@ -171,8 +172,8 @@ impl Mirror {
     /// Entries must be consecutive, and begin where the purged ones end.
     fn check(&self) -> io::Result<()> {
         let mut before = self.purged.map(|purged| purged.index);
-        for (index, entry) in &self.log {
-            if entry.log_id().index != *index || before.is_some_and(|before| before.checked_add(1) != Some(*index)) {
+        for (index, (id, _)) in &self.log {
+            if id.index != *index || before.is_some_and(|before| before.checked_add(1) != Some(*index)) {
                 let why =
                     format!("the Raft log has a hole before entry {index}: this directory is damaged; join as a new member");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
@@ -181,4 +182,8 @@ impl Mirror {
         }
         Ok(())
     }
+}
+
+fn entry(index: u64, bytes: &[u8]) -> io::Result<Entry> {
+    decode(&format!("log entry {index}"), bytes)
 }
