@@ -13,7 +13,6 @@
 use std::future::pending;
 use std::io;
 use std::net::IpAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -24,14 +23,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::counted::Counted;
 use crate::hold::{Gauged, Hold, client_gone, rewatch};
 use crate::metrics::{PortMetrics, Refusal};
 use crate::names::Names;
-use crate::origins::{Beginning, Origins};
-use crate::relay::relay;
-use crate::socket::{mark_reset, prepare, reset};
-use crate::stranger::{First, Speaks, Stranger, introduces_itself};
+use crate::origins::Origins;
+use crate::session::{Reached, Session};
+use crate::socket::{prepare, reset};
+use crate::stranger::{First, Speaks, introduces_itself};
 use crate::table::Table;
 
 /// Limit of the first attempt to connect, and of any. When many held connections are released together they may overflow the
@@ -88,12 +86,6 @@ struct Target {
     cut: CancellationToken,
 }
 
-/// A server that has taken the connection.
-struct Reached {
-    server: TcpStream,
-    cut: CancellationToken,
-}
-
 /// How one attempt to find a server ended.
 enum Found {
     Server(Reached),
@@ -114,29 +106,25 @@ enum End {
 
 impl Port {
     /// Serves one accepted connection to its end, on the thread that polls this.
-    pub(crate) async fn take(&self, client: std::net::TcpStream, from: IpAddr, place: Place) {
+    pub(crate) async fn take(self: Arc<Self>, client: std::net::TcpStream, from: IpAddr, place: Place) {
         // In a box: a session of days keeps no room for the waits of its first moment.
-        if let Some((client, reached, seat)) = Box::pin(self.reach(client, from, &place)).await {
-            self.forward(client, reached, &place, seat).await;
-        }
+        let Some(mut session) = Box::pin(self.reach(client, from, place)).await else { return };
+        session.forward().await;
     }
 
-    /// Finds a server for a client, or ends it.
-    async fn reach(
-        &self,
-        client: std::net::TcpStream,
-        from: IpAddr,
-        place: &Place,
-    ) -> Option<(TcpStream, Reached, Option<Seat>)> {
+    /// Finds a server for a client and begins their session, or ends the client.
+    async fn reach(&self, client: std::net::TcpStream, from: IpAddr, place: Place) -> Option<Box<Session<'_>>> {
         let lost = |error: &io::Error| tracing::warn!(%error, "connection lost: it cannot be watched");
         let client = TcpStream::from_std(client).inspect_err(lost).ok()?;
         prepare(&client);
-        let found = match self.introduction(&client, place).await {
-            Ok(stays) => self.wait_for_server((&client, stays), from, place).await,
+        let found = match self.introduction(&client, &place).await {
+            Ok(stays) => self.wait_for_server((&client, stays), from, &place).await,
             Err(end) => Err(end),
         };
         match found {
-            Ok((reached, seat)) => return Some((rewatch(client).inspect_err(lost).ok()?, reached, seat)),
+            Ok((reached, seat)) => {
+                return Session::begin(self, rewatch(client).inspect_err(lost).ok()?, reached, place, seat).await;
+            }
             Err(End::Gone) => {}
             Err(End::Stopped) => reset(client),
             Err(End::Refused(why)) => {
@@ -286,67 +274,6 @@ impl Port {
         }
         targets.extend(primary);
         targets
-    }
-
-    /// Copies both ways until one side ends or the route changes.
-    async fn forward(&self, client: TcpStream, reached: Reached, place: &Place, seat: Option<Seat>) {
-        let Reached { server, cut } = reached;
-        prepare(&server);
-        let _open = Gauged::new(&self.metrics.open);
-        let stranger = Stranger::new(self.speaks);
-        let mut client = Counted::to_client(client, &self.metrics.bytes_out, &stranger);
-        let beginning = self.tells_origins.then(Beginning::default);
-        let mut server = Counted::to_server(server, &self.metrics.bytes_in, &stranger, beginning);
-        let clean = {
-            // No deadline: a session may be idle for days; keep-alive ends it when the peer is dead.
-            let mut relayed = pin!(relay(&mut client, &mut server));
-            let first = tokio::select! {
-                biased;
-                end = self.ended(&cut, place) => Some(end),
-                () = Box::pin(stranger.overstays(seat.as_ref())) => {
-                    self.metrics.refused(Refusal::Silent);
-                    Some(false)
-                }
-                result = &mut relayed => Some(self.is_clean(&result)),
-                // After the relay, which learns it.
-                () = stranger.is_known() => None,
-            };
-            if first.is_none() {
-                place.stay();
-                drop(seat);
-            }
-            match first {
-                Some(clean) => clean,
-                None => tokio::select! {
-                    biased;
-                    end = self.ended(&cut, place) => end,
-                    result = &mut relayed => result.is_ok(),
-                },
-            }
-        };
-        if !clean {
-            mark_reset(&client.stream);
-            mark_reset(&server.stream);
-        }
-    }
-
-    /// Whether a session that has ended did so by the will of both sides.
-    fn is_clean(&self, result: &io::Result<()>) -> bool {
-        if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) {
-            self.metrics.refused(Refusal::OwnHeader);
-        }
-        result.is_ok()
-    }
-
-    /// Returns when a session has to end that neither side has ended: not cleanly, so always false.
-    async fn ended(&self, cut: &CancellationToken, place: &Place) -> bool {
-        tokio::select! {
-            biased;
-            () = cut.cancelled() => self.metrics.cut.inc(),
-            () = self.stop.cancelled() => {}
-            () = place.sent_away() => self.metrics.refused(Refusal::TooMany),
-        }
-        false
     }
 }
 

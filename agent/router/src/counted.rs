@@ -2,6 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use prometheus::IntCounter;
@@ -16,32 +17,32 @@ use crate::stranger::Stranger;
 const LOGIN: u8 = 16;
 
 /// A stream that is written to.
-pub(crate) struct Counted<'a> {
+pub(crate) struct Counted {
     pub(crate) stream: TcpStream,
     written: IntCounter,
     /// After so many more packets the client is done with its login.
     login: u8,
     /// Until it has said who it is. What comes from it goes to the server.
-    stranger: Option<&'a Stranger>,
+    stranger: Option<Arc<Stranger>>,
     /// While it may be a header that the server would believe.
     beginning: Option<Beginning>,
 }
 
 // === impl Counted ===
 
-impl<'a> Counted<'a> {
-    pub(crate) fn to_client(stream: TcpStream, written: &IntCounter, stranger: &'a Stranger) -> Self {
-        Self { stream, written: written.clone(), login: LOGIN, stranger: Some(stranger), beginning: None }
+impl Counted {
+    pub(crate) fn to_client(stream: TcpStream, written: &IntCounter, stranger: &Arc<Stranger>) -> Self {
+        Self { stream, written: written.clone(), login: LOGIN, stranger: Some(Arc::clone(stranger)), beginning: None }
     }
 
     /// With a `beginning` a client that begins with a header of its own is an error: [`io::ErrorKind::InvalidData`].
     pub(crate) fn to_server(
         stream: TcpStream,
         written: &IntCounter,
-        stranger: &'a Stranger,
+        stranger: &Arc<Stranger>,
         beginning: Option<Beginning>,
     ) -> Self {
-        Self { stream, written: written.clone(), login: 0, stranger: Some(stranger), beginning }
+        Self { stream, written: written.clone(), login: 0, stranger: Some(Arc::clone(stranger)), beginning }
     }
 
     fn count(&mut self, bytes: usize) {
@@ -52,19 +53,19 @@ impl<'a> Counted<'a> {
             if let Some(stranger) = self.stranger.take() {
                 stranger.was_greeted();
             }
-        } else if self.stranger.is_some_and(|stranger| stranger.has_said(bytes)) {
+        } else if self.stranger.as_ref().is_some_and(|stranger| stranger.has_said(bytes)) {
             self.stranger = None;
         }
     }
 }
 
-impl AsyncRead for Counted<'_> {
+impl AsyncRead for Counted {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
 
-impl AsyncWrite for Counted<'_> {
+impl AsyncWrite for Counted {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if self.beginning.as_ref().is_some_and(|beginning| beginning.is_header(bytes)) {
             return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));

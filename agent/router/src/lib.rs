@@ -24,6 +24,7 @@ pub mod passing;
 mod relay;
 mod route;
 mod router;
+mod session;
 mod socket;
 mod stranger;
 mod table;

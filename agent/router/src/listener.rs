@@ -59,8 +59,7 @@ pub(crate) async fn accept(
         };
         match lanes.next().and_then(|lane| Ok((lane, client.into_std()?))) {
             Ok((lane, client)) => {
-                let port = Arc::clone(&port);
-                tasks.spawn_on(async move { port.take(client, from, place).await }, &lane);
+                tasks.spawn_on(Arc::clone(&port).take(client, from, place), &lane);
             }
             Err(error) => tracing::warn!(%error, "connection lost: nobody can carry it"),
         }

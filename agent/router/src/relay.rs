@@ -2,7 +2,6 @@
 //! of the time, and the agent's memory is small.
 
 use std::cell::RefCell;
-use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -30,22 +29,31 @@ struct Way {
     over: bool,
 }
 
-/// Copies both ways until both have ended, each side hearing of the other's end.
-///
-/// # Errors
-/// The first of either stream.
-pub(crate) async fn relay<A, B>(one: &mut A, other: &mut B) -> io::Result<()>
-where
-    A: AsyncRead + AsyncWrite + Unpin,
-    B: AsyncRead + AsyncWrite + Unpin,
-{
-    let (mut there, mut back) = (Way::default(), Way::default());
-    poll_fn(|context| {
+/// Copies both ways until both have ended, each side hearing of the other's end; or until the first error of either stream.
+pub(crate) struct Relay<A, B> {
+    pub(crate) one: A,
+    pub(crate) other: B,
+    there: Way,
+    back: Way,
+}
+
+// === impl Relay ===
+
+impl<A, B> Relay<A, B> {
+    pub(crate) fn new(one: A, other: B) -> Self {
+        Self { one, other, there: Way::default(), back: Way::default() }
+    }
+}
+
+impl<A: AsyncRead + AsyncWrite + Unpin, B: AsyncRead + AsyncWrite + Unpin> Future for Relay<A, B> {
+    type Output = io::Result<()>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Self { one, other, there, back } = self.get_mut();
         let there = there.poll(context, one, other)?;
         let back = back.poll(context, other, one)?;
         if there.is_ready() && back.is_ready() { Poll::Ready(Ok(())) } else { Poll::Pending }
-    })
-    .await
+    }
 }
 
 // === impl Way ===
@@ -108,8 +116,8 @@ mod tests {
     /// The pipes are smaller than what goes through: each side has to wait for the other.
     #[tokio::test]
     async fn all_bytes_arrive_in_order_and_each_side_hears_of_the_others_end() {
-        let ((mut client, mut near), (mut far, mut server)) = (duplex(1000), duplex(700));
-        let relayed = tokio::spawn(async move { relay(&mut near, &mut far).await });
+        let ((mut client, near), (far, mut server)) = (duplex(1000), duplex(700));
+        let relayed = tokio::spawn(Relay::new(near, far));
         let sent: Vec<u8> = (0..300_000_u32).map(|number| (number % 251) as u8).collect();
         let expected = sent.clone();
         let serve = async {
