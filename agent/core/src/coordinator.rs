@@ -167,6 +167,7 @@ impl Coordinator {
         }
         if self.replacement.is_some() {
             self.drive_replacement(now);
+            self.ask_on(now);
         } else {
             self.housekeep(now);
         }

@@ -1,5 +1,7 @@
 //! The counter-examples that shaped the protocol, each against the decisions that must not repeat it.
 
+#[path = "protocol/applying.rs"]
+mod applying;
 #[path = "protocol/appointments.rs"]
 mod appointments;
 #[path = "protocol/choosing.rs"]

@@ -46,7 +46,7 @@ impl Coordinator {
         }
         let member = match replacement.to {
             Some(to) => Some(to).filter(|to| replacement.answers.contains_key(to)),
-            None => self.most_advanced(replacement),
+            None => self.most_advanced(now, replacement),
         };
         let Some(member) = member else {
             let refused = replacement.to.and_then(|to| replacement.refused.get(&to)).map(|why| format!(" ({why})"));
@@ -70,14 +70,16 @@ impl Coordinator {
     }
 
     /// Of those that answered and may be appointed: one that can be promoted, on the newest history, that holds most of it.
-    fn most_advanced(&self, replacement: &Replacement) -> Option<MemberId> {
+    fn most_advanced(&self, now: Clocks, replacement: &Replacement) -> Option<MemberId> {
         let may = |id: &MemberId| self.state.members.get(id).is_some_and(|info| !info.tags.nofailover);
+        let waits = !self.is_late(now, replacement);
         let rank = |FrozenAnswer { position, unfit, .. }: &FrozenAnswer| {
             let holds_floor = self.state.sync.floor.as_ref().is_none_or(|floor| position.contains(floor));
-            // An older server can be promoted, and may alone hold what was acknowledged.
-            let fits = unfit.as_ref().is_none_or(|why| *why == Unfit::Older);
+            // An older server can be promoted, and may alone hold what was acknowledged; so may one that still applies it.
+            let applies = *unfit == Some(Unfit::Applies);
+            let fits = unfit.as_ref().is_none_or(|why| *why == Unfit::Older) || (applies && waits);
             // An epoch before may have written more than the newest, and nobody acknowledged it.
-            (fits, holds_floor, position.timeline(), position.amount())
+            (fits, holds_floor, position.timeline(), position.amount(), !applies)
         };
         let answers = replacement.answers.iter().filter(|(id, _)| may(id));
         answers.max_by_key(|(_, answered)| rank(&answered.answer)).map(|(id, _)| *id)

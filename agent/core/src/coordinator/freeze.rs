@@ -22,7 +22,8 @@ impl Replacement {
             answer.unfit = Some(Unfit::For(format!("held {before}, and only {} now", answer.position)));
             answer.position.clone_from(before);
         }
-        self.answers.insert(from, Answered { at: now, answer });
+        let first = self.answers.get(&from).map_or(now, |before| before.first);
+        self.answers.insert(from, Answered { at: now, first, is_last_word: true, answer });
     }
 
     /// Whose answers count: not of those that may have forgotten what they acknowledged.
@@ -48,8 +49,22 @@ impl Coordinator {
             let waits = replacement.asked.get(&id).is_some_and(|at| now.at_least_since(*at) < ASK_AGAIN);
             if !answered && !waits {
                 replacement.asked.insert(id, now);
+                replacement.answers.entry(id).and_modify(|answered| answered.is_last_word = false);
                 self.out.push_back(Output::Send { to: id, order: order.clone() });
             }
+        }
+    }
+
+    /// Whoever has just said that it still applies is to wait on, for the moment at which it is done counts; unless another one is appointed by
+    /// that answer, whose commits would wait for the end of this freeze.
+    pub(super) fn ask_on(&mut self, now: Clocks) {
+        let Some(replacement) = self.replacement.as_mut().filter(|replacement| replacement.stage == Stage::Freezing) else {
+            return;
+        };
+        let is_due = |answered: &Answered| answered.is_last_word && answered.answer.unfit == Some(Unfit::Applies);
+        if replacement.answers.values().any(is_due) {
+            replacement.asked.retain(|id, _| !replacement.answers.get(id).is_some_and(is_due));
+            self.ask(now);
         }
     }
 
@@ -62,10 +77,6 @@ impl Coordinator {
             }
             Some(Answer::Frozen(frozen)) if frozen.ballot == ballot && frozen.epoch == replacement.epoch => {
                 replacement.refused.remove(&from);
-                if frozen.unfit == Some(Unfit::Applies) {
-                    // It has waited for a while, and is to wait on: the moment it is done counts.
-                    replacement.asked.remove(&from);
-                }
                 replacement.note(now, from, *frozen);
                 let answered = replacement.counted();
                 if self.state.sync.mode == SyncMode::Sync && enough(&self.state, &answered) {

@@ -17,7 +17,7 @@ use super::housekeeping::PROMOTE_AGAIN;
 use super::replacement::{ASYNC_PATIENCE, Stage};
 use super::{Coordinator, Output};
 use crate::ids::{EngineKind, MemberId};
-use crate::message::{Report, Role, ServerStatus};
+use crate::message::{Report, Role, ServerStatus, Unfit};
 use crate::position::Position;
 use crate::state::{AppointReason, Command, HandedOver, Phase, Primary, Switchover, SyncMode};
 use crate::time::Clocks;
@@ -204,9 +204,18 @@ impl Coordinator {
             .filter(|(id, candidate)| candidate.unfit.is_none() && may(id) && to.is_none_or(|to| to == **id))
             .max_by_key(|(id, candidate)| (candidate.position.amount(), !candidate.outruns, priority(id), Reverse(**id)));
         let silent = |id: MemberId| !replacement.answers.contains_key(&id) && !replacement.refused.contains_key(&id);
-        let others = self.state.databases().any(|(id, _)| silent(id) && self.fresh_report(now, id).is_some());
+        let others =
+            self.state.databases().any(|(id, _)| replacement.applies(id) || (silent(id) && self.fresh_report(now, id).is_some()));
+        // Until it is late, and unfit for that.
+        let applies_more = |held: &Position| {
+            let mut appliers = candidates.iter().filter(|(id, candidate)| may(id) && candidate.unfit == Some(Unfit::Applies));
+            forced && to.is_none() && appliers.any(|(_, candidate)| candidate.position.amount() > held.amount())
+        };
         match heir.map(|(id, candidate)| (*id, candidate.position.clone())) {
             Some(_) if others && waited < ASYNC_PATIENCE => {}
+            Some((_, held)) if applies_more(&held) => {
+                "take-over: the member that holds most still applies it".clone_into(&mut self.status);
+            }
             Some((heir, position)) => {
                 let counted: BTreeSet<MemberId> = candidates.keys().copied().collect();
                 self.appoint(now, heir, counted, Some(position), forced);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use regent_core::coordinator::{Coordinator, Input, Output};
-use regent_core::message::{Answer, FrozenAnswer, Memory, Order, Receiver, Renew, Report, Role, ServerStatus};
+use regent_core::message::{Answer, FrozenAnswer, Memory, Order, Receiver, Renew, Report, Role, ServerStatus, Unfit};
 use regent_core::settings::Settings;
 use regent_core::state::{
     Applied, AppointReason, Appointment, ClusterState, Command, Created, HandedOver, MemberInfo, Phase, Rejection, SyncMode, Tags,
@@ -266,6 +266,24 @@ fn a_server_that_died_in_the_middle_of_a_take_over_can_be_given_up() {
         assert_eq!(state.apply(Command::Appoint(appointment)), Applied::Changed);
         assert!(state.gave_up_outside(), "it is closed when it comes back");
     }
+}
+
+#[test]
+fn whoever_holds_most_of_a_lost_server_takes_over_though_it_applies_for_a_while() {
+    let (mut coordinator, _, outputs) = given_up(standing_by(), Some(ServerStatus::Stopped), None);
+    let Some((_, Order::Freeze { ballot, epoch, .. })) = orders(&outputs).pop() else { panic!("{outputs:?}") };
+    let applies = || Some(Unfit::Applies);
+    let answers = [(5, A, 8, None), (5, B, 9, applies()), (5, C, 8, None), (600, B, 9, applies()), (700, B, 9, None)];
+    let appointed = answers.map(|(ms, from, held, unfit)| {
+        let frozen = FrozenAnswer { epoch, position: position(held), unfit, ..crate::support::frozen(ballot) };
+        match proposed(
+            &coordinator.step(at(ms), Input::Answered { from, ballot, answer: Some(Answer::Frozen(Box::new(frozen))) }),
+        ) {
+            Some((_, Command::Appoint(appointment))) => Some(appointment.member),
+            _ => None,
+        }
+    });
+    assert_eq!(appointed, [None, None, None, None, Some(B)]);
 }
 
 /// The cluster that has the writes of another one hands them over once its replicas hold all of them, and takes them back as they were.

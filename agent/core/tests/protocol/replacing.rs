@@ -476,7 +476,7 @@ fn healthy(from: MemberId, vacated: Epoch) -> Renew {
     Renew { from, incarnation: 1, request: 1, nonce: Some(NONCE), lease_for, report }
 }
 
-fn freezes(outputs: &[Output]) -> BTreeMap<MemberId, Ballot> {
+pub(super) fn freezes(outputs: &[Output]) -> BTreeMap<MemberId, Ballot> {
     let freeze = |output: &Output| match output {
         Output::Send { to, order: Order::Freeze { ballot, .. } } => Some((*to, *ballot)),
         _ => None,
@@ -488,7 +488,7 @@ fn proposals(outputs: &[Output]) -> impl Iterator<Item = &Command> {
     outputs.iter().filter_map(|output| if let Output::Propose { proposal, .. } = output { Some(&**proposal) } else { None })
 }
 
-fn appointments(outputs: &[Output]) -> Vec<(MemberId, AppointReason)> {
+pub(super) fn appointments(outputs: &[Output]) -> Vec<(MemberId, AppointReason)> {
     let appoint = |output: &Output| match output {
         Output::Propose { proposal, .. } => match &**proposal {
             Command::Appoint(appointment) => Some((appointment.member, appointment.reason)),
