@@ -75,6 +75,16 @@ async fn nothing_acknowledged_is_lost_when_the_primary_is_killed_under_writes() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_database_and_its_copy_have_the_room_for_wal_that_the_manual_names() {
+    let cluster = Cluster::new("pg-wal-room", 2).await;
+    for member in &cluster.members {
+        let sql = "SELECT current_setting('min_wal_size') || ' ' || current_setting('max_wal_size')";
+        let sizes: String = sqlx::query_scalar(sql).fetch_one(&mut cluster::superuser(member.port).await).await.expect("ask");
+        assert_eq!(sizes, "80MB 1GB");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn twenty_promotions_in_a_row_show_no_stall() {
     let mut cluster = Cluster::new("pg-promote", 2).await;
     let mut times = Vec::new();

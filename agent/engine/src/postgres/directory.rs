@@ -104,6 +104,9 @@ impl Postgres {
     /// Accounts, and what the user's scripts make.
     async fn fill(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
         self.create_accounts(host, members).await?;
+        if let Err(error) = self.forget_guesses(host).await {
+            tracing::warn!(%error, "postgresql.conf keeps the small max_wal_size of initdb: give it in server_settings");
+        }
         let found = first_start::find(host, &self.config).await?;
         if found.folder.is_none() {
             return Ok(());
@@ -112,6 +115,12 @@ impl Postgres {
         self.make_superuser(host, true).await?;
         first_start::run_scripts(host, &found, self.scripts()).await?;
         self.make_superuser(host, false).await
+    }
+
+    async fn forget_guesses(&self, host: &dyn Host) -> Result<(), EngineError> {
+        let row =
+            connect_when_up(host, self.control.target()).await?.row("SELECT pg_read_file('postgresql.conf') AS text").await?;
+        ask(host, Ask::Write { files: vec![settings::without_guesses(row.text("text"))] }, first_start::SYNCED).await.map(drop)
     }
 
     async fn make_superuser(&self, host: &dyn Host, yes: bool) -> Result<(), EngineError> {

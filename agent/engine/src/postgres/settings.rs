@@ -127,6 +127,14 @@ pub(super) fn main_text() -> FileContent {
     file(MAIN_FILE, main_lines(["include_if_exists 'postgresql.conf'".to_owned()]).join("\n") + "\n")
 }
 
+/// The `postgresql.conf` of a new database without what initdb has guessed, which would pass for the user's wish. It counts the WAL in
+/// segments: with our small ones a busy server would make four times as many checkpoints.
+pub(super) fn without_guesses(text: &str) -> FileContent {
+    // The last one is on the command line, and each reload would call it an error.
+    let is_guess = |line: &str| ["min_wal_size", "max_wal_size", "shared_buffers"].iter().any(|name| line.starts_with(name));
+    file("postgresql.conf", text.lines().flat_map(|line| [if is_guess(line) { "#" } else { "" }, line, "\n"]).collect())
+}
+
 /// Starts without the user's own file, which the server could not read.
 pub(super) fn leave_out_users(start: &mut Start) {
     start.files.retain(|file| file.path != Path::new(MAIN_FILE));
