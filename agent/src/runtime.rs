@@ -150,13 +150,17 @@ impl Runtime {
             next = next.min(tokio::time::Instant::now() + self.pace());
             tokio::select! {
                 () = std::future::ready(()), if !self.local.is_empty() => {}
-                Some(event) = events.recv() => self.handle(event),
+                Some(event) = events.recv() => {
+                    // An idle agent wakes to look at its server, and looks at the clocks with it.
+                    let has_looked = matches!(event, Event::StatusOf(_));
+                    self.handle(event);
+                    if has_looked {
+                        next = self.tick();
+                    }
+                }
                 Ok(()) = self.state.changed() => self.take_state(),
                 Ok(()) = self.leadership.changed() => self.take_leadership(),
-                () = tokio::time::sleep_until(next) => {
-                    next = tokio::time::Instant::now() + pace::REST;
-                    self.tick();
-                }
+                () = tokio::time::sleep_until(next) => next = self.tick(),
             }
             // Not without end: whatever this member tells itself, others are heard too.
             for _ in 0..LOCAL_MAX {
@@ -176,7 +180,8 @@ impl Runtime {
         if self.is_looked_at() { pace.min(snapshot::FETCH) } else { pace }
     }
 
-    fn tick(&mut self) {
+    /// Looks at the clocks; when that is due again at the latest.
+    fn tick(&mut self) -> tokio::time::Instant {
         self.member_step(member::Input::Tick);
         if self.coordinator.is_some() {
             self.coordinator_step(coordinator::Input::Tick { wall_ms: clock::wall_ms() });
@@ -184,6 +189,7 @@ impl Runtime {
         }
         self.fetch_leader_view();
         self.describe();
+        tokio::time::Instant::now() + pace::REST
     }
 
     pub(crate) fn member_step(&mut self, input: member::Input) {

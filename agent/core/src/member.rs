@@ -132,7 +132,7 @@ pub struct Member {
     pub(crate) serving_since: Option<Clocks>,
     /// See [`crate::message::Announce::awaits_replica`]: in this epoch.
     pub(crate) awaits_replica: Option<Epoch>,
-    /// In how many statuses in a row the position has moved.
+    /// In how many statuses in a row the position has moved, or not all was applied.
     pub(crate) moves: u8,
     pub(crate) served_proposed: Option<(Epoch, u64, Clocks)>,
     pub(crate) publish_marks: BTreeMap<String, f64>,

@@ -14,8 +14,9 @@ pub const TICK: Duration = Duration::from_millis(20);
 pub const REST: Duration = Duration::from_millis(500);
 /// Between two looks at a server that is written to, or of which anything is amiss.
 pub const LOOK: Duration = Duration::from_millis(200);
-/// A position that moves in so many looks in a row is written to by more than the agent's own probe.
-const BUSY: u8 = 2;
+/// A server that moves or lags in so many looks in a row is written to by more than the primary's probe. That comes at the instant of each
+/// second look, which may see it, miss it, or find it not applied yet.
+const BUSY: u8 = 3;
 
 /// When an agent looks at the clocks again, at the latest, from now.
 #[must_use]
@@ -38,7 +39,7 @@ impl Member {
     /// How long to wait between two looks at the server: one that is idle and well is asked once for each report.
     #[must_use]
     pub fn status_pace(&self, now: Clocks) -> Duration {
-        let calm = |facts: &ServerFacts| facts.waits_at.is_none() && (facts.writable || (facts.streams() && facts.lag_ms == 0));
+        let calm = |facts: &ServerFacts| facts.waits_at.is_none() && (facts.writable || facts.streams());
         let idle = self.moves < BUSY && self.is_settled(now) && !self.health.is_failing() && self.facts().is_some_and(calm);
         if idle { self.state.settings.renew_interval().clamp(LOOK, REST) } else { LOOK }
     }

@@ -142,6 +142,8 @@ struct Memory {
     /// that was made for the application.
     renews: Option<Secret>,
     archive: archiving::Memory,
+    /// By the last status.
+    archive_is_off: bool,
     changes: changes::Memory,
 }
 

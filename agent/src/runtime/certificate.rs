@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use regent_consensus::{Tls, TlsError};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
+
+use super::beat;
 
 /// Between two looks at the files.
 const LOOK: Duration = Duration::from_secs(5);
@@ -19,7 +21,7 @@ pub(super) fn keep(tls: Tls) {
         let (mut taken, mut at) = (contents(&files).await, Instant::now());
         let mut said = String::new();
         loop {
-            sleep(LOOK).await;
+            beat::rest(LOOK).await;
             let found = contents(&files).await;
             if found == taken && at.elapsed() < RENEW {
                 continue;

@@ -24,7 +24,7 @@ use regent_core::message::{Join, JoinReply, PeerReply, PeerRequest};
 use tokio::time::{Instant, sleep};
 
 use super::start::{die, load_tls};
-use super::{Event, Shared, leaving};
+use super::{Event, Shared, beat, leaving};
 use crate::api_certificates::ApiCertificates;
 use crate::backend;
 use crate::config::{Config, TlsFiles};
@@ -237,7 +237,7 @@ pub(super) fn belong(config: &Arc<Config>, place: &Place, shared: &Arc<Shared>, 
             let admitted = consensus.is_admitted();
             let founds = is_founder(&config, &shared) && consensus.metrics().voters.is_empty();
             if admitted && !founds && asker.leader_knows_us(&shared).await {
-                sleep(LOOK).await;
+                beat::rest(LOOK).await;
                 continue;
             }
             let round = asker.round(&addresses(&shared)).await;
@@ -257,7 +257,10 @@ pub(super) fn belong(config: &Arc<Config>, place: &Place, shared: &Arc<Shared>, 
                 found(&config, &shared).await;
             }
             tracing::debug!(?round, "Asked around");
-            sleep(if admitted && !founds { LOOK } else { ASK_AGAIN }).await;
+            match admitted && !founds {
+                true => beat::rest(LOOK).await,
+                false => sleep(ASK_AGAIN).await,
+            }
         }
     });
 }

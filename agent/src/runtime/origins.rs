@@ -13,8 +13,8 @@ use regent_core::state::ClusterState;
 use regent_engine::Engine;
 use regent_router::RouterHandle;
 use tokio::sync::watch;
-use tokio::time::sleep;
 
+use super::beat;
 use super::ops::split_address;
 use crate::config::Config;
 
@@ -37,7 +37,7 @@ pub(super) fn keep(config: &Config, engine: &Arc<dyn Engine>, state: watch::Rece
                 router.tell_origins(takes.clone());
                 known = takes;
             }
-            sleep(LOOK).await;
+            beat::rest(LOOK).await;
         }
     });
 }

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use super::{Event, Shared};
+use super::{Event, Shared, beat};
 
 /// Between two looks at the files.
 const LOOK: Duration = Duration::from_secs(5);
@@ -59,7 +59,7 @@ pub(super) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn Engine>, state: watch:
     let mut keeper = Keeper { shared, engine, state, served: false, untidy: false, changed: false, anew: None };
     tokio::spawn(async move {
         loop {
-            sleep(LOOK).await;
+            beat::rest(LOOK).await;
             let words = keeper.turn().await.unwrap_or_else(|error| format!("new passwords are not in force yet: {error}"));
             keeper.shared.changing.say(words);
         }

@@ -9,9 +9,9 @@ use regent_api::{ActError, NewPassword};
 use regent_engine::{Engine, Fault, Secret};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Shared;
+use super::{Shared, beat};
 use crate::clock;
 use crate::config::Config;
 
@@ -40,7 +40,9 @@ pub(super) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn Engine>, config: &Conf
         // When the next one ends; 0: that is to be found out.
         let (mut next, mut warned) = (0, false);
         loop {
-            if timeout(LOOK, shared.people.changed.notified()).await.is_ok() || !shared.serving.load(Relaxed) {
+            if timeout_at(beat::after(Instant::now(), LOOK), shared.people.changed.notified()).await.is_ok()
+                || !shared.serving.load(Relaxed)
+            {
                 next = 0;
             }
             let now = now();

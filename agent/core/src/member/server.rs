@@ -115,7 +115,7 @@ impl Member {
             self.version.clone_from(&facts.version);
         }
         let moved = self.status.as_ref().is_none_or(|(_, before)| before.position != facts.position);
-        self.moves = if moved { self.moves.saturating_add(1) } else { 0 };
+        self.moves = if moved || facts.lag_ms > 0 { self.moves.saturating_add(1) } else { 0 };
         self.note_applied(now, &facts);
         self.note_synced(&facts);
         self.status = Some((now, facts));

@@ -53,8 +53,8 @@ fn a_server_is_looked_at_seldom_only_while_it_is_idle_and_well() {
         b.member.status_pace(at(b.now))
     };
     let paces = [5, 5, 6, 6, 7, 8, 9, 9].map(|count| pace(streams(count)));
-    assert_eq!(paces[1..], [REST, REST, REST, REST, LOOK, LOOK, REST], "a single write is the primary's own probe");
-    assert_eq!(pace(ServerFacts { lag_ms: 1, ..streams(9) }), LOOK);
+    assert_eq!(paces[1..], [REST, REST, REST, REST, REST, LOOK, REST], "two writes in a row may be the primary's own probes");
+    assert_eq!([1; 3].map(|lag_ms| pace(ServerFacts { lag_ms, ..streams(9) })), [REST, REST, LOOK]);
     assert_eq!(pace(ServerFacts { receiver: None, ..streams(9) }), LOOK);
     assert_eq!(pace(streams(9)), REST);
     let silent_ms = b.member.report(at(b.now + 490)).receiver.map(|receiver| receiver.silent_ms);

@@ -52,6 +52,9 @@ pub struct Archiving {
 
 impl Postgres {
     pub(super) async fn tend_archive_now(&self, host: &dyn Host, call: Call) -> Result<Archiving, EngineError> {
+        if self.memory().archive_is_off {
+            return Ok(Archiving::default());
+        }
         // Probes of the server's health need the connection.
         let mut session = self.status.lock(Call::new(call.doing, LOOKS)).await?;
         let Some(look) = self.look_at_archive(&mut session).await? else { return Ok(Archiving::default()) };
@@ -72,7 +75,8 @@ impl Postgres {
 
     /// `None`: nothing is archived here, or not yet.
     async fn look_at_archive(&self, session: &mut Lease<'_>) -> Result<Option<Look>, EngineError> {
-        let row = session.row(LOOK).await?;
+        let rows = session.often(LOOK).await?;
+        let row = session.first(rows)?;
         if row.text("mode") == "off" || (row.flag("recovery") && row.text("mode") != "always") {
             return Ok(None);
         }

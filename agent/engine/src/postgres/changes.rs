@@ -177,7 +177,7 @@ impl Postgres {
              active::text AS active, greatest({KEPT}, 0)::bigint::text AS kept, {survives} AS survives FROM pg_replication_slots \
              WHERE slot_type = 'logical' AND NOT temporary AND NOT {copy}) s ON true ORDER BY name"
         );
-        let rows = session.rows(&sql).await?;
+        let rows = session.often(&sql).await?;
         let Some(first) = rows.first() else { return Err(call.error(Fault::Server, "the server returned no row")) };
         let (logical, attached) = (first.text("level") == "logical", first.flag("attached"));
         let capture = Capture { logical, attached, copies: first.parse("copies").unwrap_or(0), slots: Vec::new() };

@@ -36,6 +36,7 @@ impl Postgres {
         let position = wal::reported(&mut session, &progress).await?;
         drop(session);
         self.memory().remember(&position);
+        self.memory().archive_is_off = row.text("archive_mode") == "off";
         let receiver = (progress.in_recovery && !progress.conninfo.is_empty()).then(|| self.receiver_status(&row));
         if receiver.as_ref().is_some_and(|receiver| !receiver.diverged) {
             self.inquire_if_due(&position, ASK_AFTER);
@@ -105,8 +106,8 @@ fn to_u64(ms: u128) -> u64 {
 }
 
 fn status_sql() -> String {
-    format!(
-        "SELECT {}, \
+    wal::with_history(&format!(
+        "SELECT {}, current_setting('archive_mode') AS archive_mode, \
          (SELECT system_identifier::text FROM pg_control_system()) AS system_id, current_setting('server_version') AS version, \
          (extract(epoch FROM clock_timestamp() - r.last_msg_receipt_time) * 1000)::float8::text AS silent_ms, \
          CASE WHEN pg_last_wal_receive_lsn() > pg_last_wal_replay_lsn() \
@@ -117,7 +118,7 @@ fn status_sql() -> String {
         wal::PROGRESS,
         hba::CLIENTS_FILE,
         wal::FROM_RECEIVER
-    )
+    ))
 }
 
 #[cfg(test)]

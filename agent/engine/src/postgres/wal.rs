@@ -53,6 +53,8 @@ pub(super) struct Progress {
     pub(super) replayed: Option<Lsn>,
     /// While the receiver streams.
     received_timeline: Option<u32>,
+    /// Of either timeline, if it was asked for [`with_history`].
+    history: Option<String>,
     /// A receiver process exists, be it still connecting.
     pub(super) receiver_exists: bool,
     /// The startup process has found no more WAL anywhere and sleeps before it looks again.
@@ -73,14 +75,27 @@ pub(super) async fn progress(session: &mut Lease<'_>) -> Result<Progress, Engine
     Ok(Progress::read(&row))
 }
 
+/// `select`, which has the columns of [`PROGRESS`], with one more for [`reported`]: the history of the timeline that it names.
+pub(super) fn with_history(select: &str) -> String {
+    let name = "CASE WHEN recovery::bool THEN upper(lpad(to_hex(received_tli::int), 8, '0')) ELSE timeline END";
+    format!(
+        "SELECT *, CASE WHEN {name} NOT IN ('00000000', '00000001') THEN pg_read_file('pg_wal/' || {name} || '.history') END AS history \
+         FROM ({select} OFFSET 0) progress"
+    )
+}
+
 /// The position for a report: received or replayed, whichever is more.
 pub(super) async fn reported(session: &mut Lease<'_>, progress: &Progress) -> Result<WalPosition, EngineError> {
-    if !progress.in_recovery {
-        let (lsn, timeline) = (progress.flushed.unwrap_or_default(), progress.timeline.unwrap_or_default());
-        return on_timeline(session, timeline, lsn).await;
-    }
-    let lsn = progress.received.max(progress.replayed).unwrap_or_default();
-    Ok(locate(session, progress.received_timeline, lsn).await?.0)
+    let (timeline, lsn) = match progress.in_recovery {
+        true => (progress.received_timeline, progress.received.max(progress.replayed).unwrap_or_default()),
+        false => (Some(progress.timeline.unwrap_or_default()), progress.flushed.unwrap_or_default()),
+    };
+    let Some(timeline) = timeline.filter(|_| lsn.0 != 0) else { return Ok(locate(session, lsn).await?.0) };
+    let ancestors = match &progress.history {
+        Some(text) => read_history(session, timeline, text)?,
+        None => ancestors(session, timeline).await?,
+    };
+    Ok(if progress.in_recovery { settle(timeline, lsn, ancestors) } else { WalPosition { timeline, lsn, ancestors } })
 }
 
 /// The position to be promised: the end of the last whole record. Only once everything local is replayed.
@@ -91,13 +106,14 @@ pub(super) async fn held(session: &mut Lease<'_>, progress: &Progress) -> Result
 /// [`held`], and whether a newer timeline has a segment there of which nothing is replayed: it may have come only in part, and
 /// then hides what we hold ([`regent_supervisor::wal`]).
 pub(super) async fn held_and_hidden(session: &mut Lease<'_>, progress: &Progress) -> Result<(WalPosition, bool), EngineError> {
-    locate(session, None, progress.replayed.unwrap_or_default()).await
+    locate(session, progress.replayed.unwrap_or_default()).await
 }
 
 /// The position of a primary at an LSN that it gave.
 pub(super) async fn on_primary(session: &mut Lease<'_>, lsn: Lsn) -> Result<WalPosition, EngineError> {
     let progress = progress(session).await?;
-    on_timeline(session, progress.timeline.unwrap_or_default(), lsn).await
+    let timeline = progress.timeline.unwrap_or_default();
+    Ok(WalPosition { timeline, lsn, ancestors: ancestors(session, timeline).await? })
 }
 
 /// A timeline's ancestors, from its history file.
@@ -106,7 +122,11 @@ pub(super) async fn ancestors(session: &mut Lease<'_>, timeline: u32) -> Result<
         return Ok(Ancestors::new());
     }
     let row = session.row(&format!("SELECT pg_read_file('pg_wal/{timeline:08X}.history') AS history")).await?;
-    let history = parse_history(row.text("history")).map_err(|line| {
+    read_history(session, timeline, row.text("history"))
+}
+
+fn read_history(session: &Lease<'_>, timeline: u32, text: &str) -> Result<Ancestors, EngineError> {
+    let history = parse_history(text).map_err(|line| {
         session.call().error(Fault::Server, format!("the history file of timeline {timeline} has a strange line: '{line}'"))
     })?;
     Ok(lsns(history))
@@ -136,19 +156,12 @@ fn lsns(history: Vec<(u32, u64)>) -> Ancestors {
     history.into_iter().map(|(timeline, fork)| (timeline, Lsn(fork))).collect()
 }
 
-async fn on_timeline(session: &mut Lease<'_>, timeline: u32, lsn: Lsn) -> Result<WalPosition, EngineError> {
-    Ok(WalPosition { timeline, lsn, ancestors: ancestors(session, timeline).await? })
-}
-
 /// Finds the timeline of `lsn` on a standby, and tells whether there is a newer one that `lsn` has not reached.
-async fn locate(session: &mut Lease<'_>, known: Option<u32>, lsn: Lsn) -> Result<(WalPosition, bool), EngineError> {
+async fn locate(session: &mut Lease<'_>, lsn: Lsn) -> Result<(WalPosition, bool), EngineError> {
     if lsn.0 == 0 {
         return Ok((WalPosition::default(), false));
     }
-    let timeline = match known {
-        Some(timeline) => timeline,
-        None => newest_segment_timeline(session, lsn).await?,
-    };
+    let timeline = newest_segment_timeline(session, lsn).await?;
     let ancestors = ancestors(session, timeline).await?;
     let position = settle(timeline, lsn, ancestors);
     let is_newer = position.timeline != timeline;
@@ -197,6 +210,7 @@ impl Progress {
             received: row.parse("received"),
             replayed: row.parse("replayed"),
             received_timeline: row.parse("received_tli").filter(|timeline| *timeline > 0),
+            history: row.optional("history").map(str::to_owned),
             receiver_exists: row.optional("receiver").is_some() || row.text("receivers") != "0",
             exhausted: row.text("startup_wait") == "RecoveryRetrieveRetryInterval",
             held_up: is_held_up(row.text("startup_wait")),

@@ -81,7 +81,7 @@ impl Lease<'_> {
         self.ask(sql, Way::Simple).await
     }
 
-    /// The same for one statement that a kept connection asks several times a second: the server keeps its plan, which costs many times what
+    /// The same for one statement that a kept connection asks again and again: the server keeps its plan, which costs many times what
     /// the answer does. Its text never changes, and all its columns are of the type `text`.
     pub(in crate::postgres) async fn often(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
         self.ask(sql, Way::Prepared).await
