@@ -9,6 +9,9 @@ use regent_chaos::cluster::{Cluster, Part};
 use serde::Serialize;
 use tokio::time::sleep;
 
+/// An agent keeps its picture of the cluster fresh for less than this after somebody has asked for it.
+const FORGETS: Duration = Duration::from_secs(6);
+
 /// One process on an idle cluster.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Footprint {
@@ -56,7 +59,7 @@ impl MemberCost {
     }
 }
 
-/// Watches all agents and supervisors for this long.
+/// Watches all agents and supervisors for this long, once they are idle.
 pub(crate) async fn measure(cluster: &Cluster, length: Duration) -> Result<Vec<Footprint>> {
     let mut processes = Vec::new();
     for member in cluster.databases() {
@@ -66,6 +69,7 @@ pub(crate) async fn measure(cluster: &Cluster, length: Duration) -> Result<Vec<F
             processes.extend(pids.into_iter().map(|pid| (format!("{} {name}", member.name), pid)));
         }
     }
+    sleep(FORGETS).await;
     watch(processes, length).await
 }
 

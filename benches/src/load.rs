@@ -14,28 +14,27 @@ mod figures;
 mod marks;
 mod memory;
 mod output;
+mod pair;
+mod running;
 mod sides;
 mod tool;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use regent_chaos::report::{Conditions, write_json};
 use regent_chaos::workload::install_logging;
 use regent_core::EngineKind;
-use tokio::time::sleep;
 
 use figures::{Cell, Figures, Run};
-use sides::Stage;
+use pair::Game;
+use sides::{Side, Stage};
 use tool::{Tool, Work};
 
 /// A round in which the primary changed, or a benchmark failed, is played again; so often in a row.
 const ATTEMPTS: u32 = 3;
-/// Before the first measured run of a kind each side runs for so long: caches are warm, files have grown.
+/// Before the first measured run of a kind each cluster runs for so long: caches are warm, files have grown.
 const WARM_UP: u32 = 2;
-/// Between two runs: what the last one left to write is not the next one's.
-const PAUSE: Duration = Duration::from_millis(200);
 
 /// Puts a cluster under the engine's own benchmark, pair by pair with plain replication, and the router with HAProxy.
 #[derive(Clone, Debug, clap::Args)]
@@ -55,6 +54,17 @@ pub(crate) struct LoadOptions {
     /// Length of a run.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     seconds: u32,
+    /// The two runs of a pair take turns of this length: for machines whose speed changes from second to second. It should be several times
+    /// as long as a transaction takes.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(20..=10_000))]
+    turn_ms: Option<u64>,
+    /// Measures one of the two pairs alone.
+    #[arg(long, value_enum)]
+    only: Option<Pair>,
+    /// The plain servers replicate as Regent's do: by as many appliers (MySQL, MariaDB); by TLS, with checksums, hint bits in the WAL
+    /// and the replicas' feedback (PostgreSQL).
+    #[arg(long)]
+    alike: bool,
     /// Rows of the largest table; 100,000 for sysbench and 1,000,000 for pgbench by default.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1000..=100_000_000))]
     rows: Option<u32>,
@@ -76,6 +86,15 @@ pub(crate) struct LoadOptions {
 fn setting(text: &str) -> Result<(String, String)> {
     let (name, value) = text.split_once('=').context("write NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
+}
+
+/// What is compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Pair {
+    /// Regent's primary with plain replication.
+    Servers,
+    /// The router with HAProxy.
+    Proxies,
 }
 
 /// Where the servers keep their data.
@@ -110,8 +129,7 @@ pub(crate) async fn run(options: &LoadOptions) -> Result<bool> {
 async fn measure(options: &LoadOptions, figures: &mut Figures) -> Result<()> {
     let tool = Tool::find(options.engine, options.rows)?;
     println!("{}: {}; {}", options.engine, tool.name(), options.length());
-    let clients = options.clients.iter().copied().max().unwrap_or_default();
-    let stage = Stage::build(options.engine, &tool, options.disks == Disks::Memory, clients, &options.set).await?;
+    let stage = Stage::build(options, &tool).await?;
     let measured = Box::pin(play(options, figures, &stage, &tool)).await;
     if measured.is_err() {
         eprintln!("{}", stage.story());
@@ -128,14 +146,16 @@ async fn play(options: &LoadOptions, figures: &mut Figures, stage: &Stage, tool:
     // What the tables have left to write must not be the first run's.
     tokio::task::spawn_blocking(rustix::fs::sync).await.context("write out what the tables left")?;
     for work in &options.work {
-        for side in stage.sides().await? {
-            tool.run(&side, *work, 8, WARM_UP).await.with_context(|| format!("warm {} up", side.name))?;
-            stage.marks(&side).await?.catch_up().await?;
+        for side in stage.sides().await?.into_iter().filter(|side| side.own_tables) {
+            tool.warm(&side, *work, WARM_UP).await.with_context(|| format!("warm {} up", side.name))?;
+            let mut marks = stage.marks(&side).await?;
+            let mark = marks.write().await?;
+            marks.applied(mark).await?;
         }
         for clients in &options.clients {
             let mut cell = Cell::new(*work, *clients);
             for pair in 0..options.pairs {
-                let runs = round(options, stage, tool, (*work, *clients), pair % 2 == 1).await?;
+                let runs = round(Game { options, stage, tool, work: *work, clients: *clients }, pair % 2 == 1).await?;
                 cell.add(runs);
                 println!("{}", cell.line());
             }
@@ -148,17 +168,10 @@ async fn play(options: &LoadOptions, figures: &mut Figures, stage: &Stage, tool:
 }
 
 /// All sides once. What a change of the primary, or a failed run, has touched is thrown away and played again.
-async fn round(
-    options: &LoadOptions,
-    stage: &Stage,
-    tool: &Tool,
-    (work, clients): (Work, u32),
-    backwards: bool,
-) -> Result<Vec<(&'static str, Run)>> {
+async fn round(game: Game<'_>, backwards: bool) -> Result<Vec<(&'static str, Run)>> {
     let mut attempt = 1;
     loop {
-        let played = try_round(options, stage, tool, (work, clients), backwards).await;
-        match played {
+        match try_round(game, backwards).await {
             Ok(runs) => return Ok(runs),
             Err(error) if attempt < ATTEMPTS => eprintln!("regent-bench: played again: {error:#}"),
             Err(error) => return Err(error),
@@ -167,32 +180,16 @@ async fn round(
     }
 }
 
-async fn try_round(
-    options: &LoadOptions,
-    stage: &Stage,
-    tool: &Tool,
-    (work, clients): (Work, u32),
-    backwards: bool,
-) -> Result<Vec<(&'static str, Run)>> {
+async fn try_round(game: Game<'_>, backwards: bool) -> Result<Vec<(&'static str, Run)>> {
+    let stage = game.stage;
     let mut sides = stage.sides().await?;
     if backwards {
         sides.reverse();
     }
     let epoch = stage.epoch().await?;
     let mut runs = Vec::new();
-    for side in &sides {
-        let mut marks = stage.marks(side).await?;
-        if options.apply_after {
-            marks.hold().await?;
-        }
-        sleep(PAUSE).await;
-        let run = tool.run(side, work, clients, options.seconds).await;
-        let run = run.with_context(|| format!("{} of {clients} clients on {}", work.name(), side.name))?;
-        if options.apply_after {
-            marks.release().await?;
-        }
-        let behind = if work == Work::Reads { Duration::ZERO } else { marks.catch_up().await? };
-        runs.push((side.name, run.applied(options.seconds, behind)));
+    for pair in sides.chunks(2).filter(|pair| game.options.plays(&pair[0])) {
+        runs.extend(Box::pin(game.play(pair)).await?);
     }
     let after = stage.epoch().await?;
     ensure!(after == epoch, "the primary changed under load: {epoch} became {after}");
@@ -202,6 +199,10 @@ async fn try_round(
 // === impl LoadOptions ===
 
 impl LoadOptions {
+    fn plays(&self, side: &Side) -> bool {
+        self.only.is_none_or(|only| (only == Pair::Proxies) == side.proxy.is_some())
+    }
+
     /// Writes the report, where one is asked for.
     fn write(&self, figures: &Figures) -> Result<()> {
         let path = self.report.as_ref().filter(|path| !path.as_os_str().is_empty());
@@ -211,7 +212,8 @@ impl LoadOptions {
     /// How long it takes, for people.
     fn length(&self) -> String {
         let rounds = self.work.len() as u64 * self.clients.len() as u64 * u64::from(self.pairs);
-        let seconds = rounds * 4 * (u64::from(self.seconds) + 1) + 60;
-        format!("{rounds} rounds of 4 runs of {} s, about {} min", self.seconds, seconds.div_ceil(60))
+        let runs = if self.only.is_some() { 2 } else { 4 };
+        let seconds = rounds * runs * (u64::from(self.seconds) + 1) + 60;
+        format!("{rounds} rounds of {runs} runs of {} s, about {} min", self.seconds, seconds.div_ceil(60))
     }
 }

@@ -10,6 +10,7 @@
 
 mod batch;
 mod control;
+mod crowd;
 mod durability;
 mod failover;
 mod network;

@@ -36,6 +36,10 @@ pub(crate) struct Setup {
     pub(crate) volume_mib: Option<u32>,
     /// More arguments for the servers.
     pub(crate) arguments: Vec<String>,
+    /// Each server finds a copy of these in `/regent`.
+    pub(crate) files: Vec<PathBuf>,
+    /// PostgreSQL: pages have checksums.
+    pub(crate) checksums: bool,
 }
 
 /// Three servers.
@@ -44,7 +48,7 @@ pub(crate) struct Servers {
     pub(super) root: PathBuf,
     scratch: Scratch,
     servers: Vec<Server>,
-    setup: Setup,
+    pub(super) setup: Setup,
 }
 
 /// One server.
@@ -75,6 +79,11 @@ impl Servers {
                 ensure!(mount.status().context("start `mount`")?.success(), "make a volume in memory at {}", dir.display());
             }
             chown(&dir, Some(OWNER), Some(OWNER)).with_context(|| format!("give {} to the server", dir.display()))?;
+            for file in &setup.files {
+                let copy = dir.join(file.file_name().unwrap_or_default());
+                let given = fs::copy(file, &copy).and_then(|_| chown(&copy, Some(OWNER), Some(OWNER)));
+                given.with_context(|| format!("give {} to the server", file.display()))?;
+            }
             servers.push(Server { port: port.local_addr()?.port(), dir, running: None });
         }
         Ok(Self { engine, root, scratch, servers, setup })

@@ -1,12 +1,14 @@
 //! What was measured: runs, their ratios, one table, one JSON document.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{Cell as Field, CellAlignment, Table};
 use regent_chaos::report::Conditions;
 use serde::Serialize;
 
+use super::output::Output;
 use super::sides::{HAPROXY, PLAIN, REGENT, ROUTER};
 use super::tool::Work;
 use super::{Disks, LoadOptions};
@@ -14,13 +16,15 @@ use super::{Disks, LoadOptions};
 /// One run of the benchmark.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(super) struct Run {
+    /// For how long it had the machine.
+    pub(super) seconds: f64,
     /// Transactions a second.
     pub(super) tps: f64,
     /// The same until both replicas had applied them: what the three servers can keep up.
     pub(super) applied_tps: f64,
     /// Mean time of one, ms.
     pub(super) mean_ms: f64,
-    /// 95 of 100 took no longer, ms; sysbench only.
+    /// 95 of 100 took no longer, ms; whole runs of sysbench only.
     pub(super) p95_ms: Option<f64>,
     /// Processor time of the proxy in between, microseconds a transaction.
     pub(super) proxy_us: Option<f64>,
@@ -59,6 +63,10 @@ pub(super) struct Figures {
     apply_after: bool,
     /// Length of a run.
     seconds: u32,
+    /// Length of a turn, if runs took turns.
+    turn_ms: Option<u64>,
+    /// The plain servers replicated as Regent's do.
+    alike: bool,
     pub(super) results: Vec<Cell>,
     /// Why not all was measured; empty if all was.
     pub(super) missing: String,
@@ -68,10 +76,17 @@ pub(super) struct Figures {
 // === impl Run ===
 
 impl Run {
-    /// Of a run of so many seconds after which replicas had to apply for `behind`.
-    pub(super) fn applied(self, seconds: u32, behind: std::time::Duration) -> Self {
-        let seconds = f64::from(seconds);
-        Self { applied_tps: self.tps * seconds / (seconds + behind.as_secs_f64()), ..self }
+    /// Of a run that `had` the machine for so long. Its replicas had to apply for `behind` more, and its `proxy` took so much of a processor.
+    pub(super) fn of(output: Output, had: Duration, behind: Duration, proxy: Option<Duration>) -> Self {
+        let transactions = output.transactions as f64;
+        Self {
+            seconds: had.as_secs_f64(),
+            tps: transactions / had.as_secs_f64(),
+            applied_tps: transactions / (had + behind).as_secs_f64(),
+            mean_ms: output.mean_ms * had.div_duration_f64(output.length()),
+            p95_ms: output.p95_ms.filter(|_| had == output.length()),
+            proxy_us: proxy.map(|took| took.as_secs_f64() * 1e6 / transactions),
+        }
     }
 }
 
@@ -87,6 +102,9 @@ impl Ratio {
     }
 
     fn words(self) -> String {
+        if self.pairs == 0 {
+            return "-".to_owned();
+        }
         format!("{:.2} ({:.2} to {:.2})", self.median, self.min, self.max)
     }
 }
@@ -133,16 +151,14 @@ impl Cell {
 
     /// The last round, for those who wait.
     pub(super) fn line(&self) -> String {
-        let last = |side: &str| self.runs.get(side).and_then(|runs| runs.last()).map_or(0.0, |run| run.tps);
-        let Self { work, clients, .. } = self;
-        let pair = self.runs.get(PLAIN).map_or(0, Vec::len);
-        let [plain, regent, haproxy, router] = [PLAIN, REGENT, HAPROXY, ROUTER].map(last);
-        format!(
-            "{work:<6} {clients:>3} clients, pair {pair:>2}: plain {plain:>7.0}, regent {regent:>7.0} ({:.2}); \
-             haproxy {haproxy:>7.0}, router {router:>7.0} ({:.2})",
-            regent / plain,
-            router / haproxy
-        )
+        let last = |side: &str| Some(self.runs.get(side)?.last()?.tps);
+        let words = |(base, one): (&str, &str)| {
+            let (first, second) = last(base).zip(last(one))?;
+            Some(format!("{base} {first:>7.0}, {one} {second:>7.0} ({:.2})", second / first))
+        };
+        let pairs: Vec<String> = [(PLAIN, REGENT), (HAPROXY, ROUTER)].into_iter().filter_map(words).collect();
+        let number = self.runs.values().next().map_or(0, Vec::len);
+        format!("{:<6} {:>3} clients, pair {number:>2}: {}", self.work, self.clients, pairs.join("; "))
     }
 
     fn row(&self) -> Vec<Field> {
@@ -174,8 +190,8 @@ impl Figures {
         };
         let conditions = Conditions { durability: "sync".to_owned(), members: 3, ..conditions };
         let (engine, missing) = (options.engine.to_string(), "the run was ended early".to_owned());
-        let LoadOptions { apply_after, seconds, .. } = *options;
-        Self { engine, disks, apply_after, seconds, results: Vec::new(), missing, conditions }
+        let LoadOptions { apply_after, seconds, turn_ms, alike, .. } = *options;
+        Self { engine, disks, apply_after, seconds, turn_ms, alike, results: Vec::new(), missing, conditions }
     }
 
     /// The table for people, and under what conditions it was made.
@@ -190,10 +206,12 @@ impl Figures {
         let Conditions { server, cores, cpu, kernel, build, load_before, .. } = &self.conditions;
         let disks = if self.disks == "memory" { "a disk in memory for each member" } else { "one disk for all members" };
         let after = if self.apply_after { " · replicas apply after each run" } else { "" };
+        let turns = self.turn_ms.map(|ms| format!(" in turns of {ms} ms")).unwrap_or_default();
+        let alike = if self.alike { " · plain servers replicate as Regent's" } else { "" };
         let missing = if self.missing.is_empty() { String::new() } else { format!("\nNot all was measured: {}", self.missing) };
         format!(
             "{table}\nTransactions a second and their ratios, medians of the pairs (least to largest); applied: until both replicas had; µs: processor time of the proxy a \
-             transaction.\n{server} · runs of {} s · {disks}{after} · {cores} x {cpu}, Linux {kernel}, load {load_before} before · {build} \
+             transaction.\n{server} · runs of {} s{turns} · {disks}{after}{alike} · {cores} x {cpu}, Linux {kernel}, load {load_before} before · {build} \
              build{missing}",
             self.seconds
         )

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 /// For replicas to catch up.
 const APPLIES: Duration = Duration::from_secs(600);
-const COUNT: &str = "SELECT COUNT(*) FROM bench_marks";
+const NEWEST: &str = "SELECT COALESCE(MAX(number), 0) FROM bench_marks";
 
 /// Sessions at the three servers of one side.
 pub(super) struct Marks {
@@ -21,7 +21,7 @@ pub(super) struct Marks {
 
 impl Marks {
     pub(super) async fn new(mut primary: Session, replicas: Vec<Session>) -> Result<Self> {
-        let table = "CREATE TABLE IF NOT EXISTS bench_marks (number int PRIMARY KEY)".to_owned();
+        let table = "CREATE TABLE IF NOT EXISTS bench_marks (number bigint PRIMARY KEY)".to_owned();
         timeout(APPLIES, primary.execute(table)).await.context("make a table")??;
         Ok(Self { primary, replicas })
     }
@@ -42,18 +42,23 @@ impl Marks {
         Ok(())
     }
 
-    /// Writes a row, and waits until all replicas show it; how long that took after its commit.
-    pub(super) async fn catch_up(&mut self) -> Result<Duration> {
-        let next = self.primary.number(COUNT, APPLIES).await? + 1;
+    /// Commits a row; its number.
+    pub(super) async fn write(&mut self) -> Result<u64> {
+        let next = self.primary.number(NEWEST, APPLIES).await? + 1;
         timeout(APPLIES, self.primary.execute(format!("INSERT INTO bench_marks VALUES ({next})")))
             .await
             .context("write a mark")??;
+        Ok(next)
+    }
+
+    /// Waits until all replicas show the newest `mark`; how long that took.
+    pub(super) async fn applied(&mut self, mark: u64) -> Result<Duration> {
         let began = Instant::now();
         for replica in &mut self.replicas {
             // It may not have the table yet.
-            while replica.number(COUNT, APPLIES).await.ok() != Some(next) {
+            while replica.number(NEWEST, APPLIES).await.ok() != Some(mark) {
                 ensure!(began.elapsed() < APPLIES, "a replica has not caught up after {APPLIES:?}");
-                sleep(Duration::from_millis(10)).await;
+                sleep(Duration::from_millis(3)).await;
             }
         }
         Ok(began.elapsed())

@@ -1,5 +1,7 @@
 //! What the benchmarks print.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, Result};
 
 /// The figures of one run.
@@ -13,6 +15,15 @@ pub(super) struct Output {
     pub(super) mean_ms: f64,
     /// 95 of 100 took no longer, ms; sysbench only.
     pub(super) p95_ms: Option<f64>,
+}
+
+// === impl Output ===
+
+impl Output {
+    /// For how long its clock has run.
+    pub(super) fn length(self) -> Duration {
+        Duration::from_secs_f64(self.transactions as f64 / self.tps)
+    }
 }
 
 /// Reads what `sysbench … run` has printed.

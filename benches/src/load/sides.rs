@@ -12,7 +12,9 @@ use tokio::time::sleep;
 use super::balancer::Balancer;
 use super::marks::Marks;
 use super::tool::Tool;
+use super::{Disks, LoadOptions};
 use crate::floor::{Servers, Setup};
+use crate::footprint::cpu_time;
 
 /// For a cluster to be whole.
 const HEALTHY: Duration = Duration::from_secs(120);
@@ -24,6 +26,17 @@ const VOLUME: u32 = 4096;
 /// Arguments of MySQL and MariaDB that both clusters share. PostgreSQL's have the same memory by the script.
 const SAME: [&str; 6] =
     ["--innodb-", "--performance-schema", "--table-", "--temptable-", "--key-buffer-size", "--skip-name-resolve"];
+/// How their replicas apply.
+const APPLIERS: [&str; 2] = ["--replica-parallel-", "--slave-parallel-"];
+/// PostgreSQL's replicas come by TLS where there is a certificate.
+const PROTECTED: [&str; 6] = [
+    "--ssl=on",
+    "--ssl-cert-file=/regent/m1.pem",
+    "--ssl-key-file=/regent/m1.key",
+    "--wal-log-hints=on",
+    "--hot-standby-feedback=on",
+    "--wal-receiver-status-interval=1s",
+];
 
 /// Replication as the manual sets it up.
 pub(super) const PLAIN: &str = "plain";
@@ -63,30 +76,43 @@ pub(super) struct Stage {
     plain: Servers,
 }
 
-/// The settings of the cluster's own servers that have nothing to do with replication: memory, logs, what is counted.
-fn size_of_server(cluster: &Cluster) -> Result<Vec<String>> {
+/// What the plain servers have of the cluster's: the settings that have nothing to do with replication (memory, logs, what is counted), and
+/// those that cost time if they are to be `alike`.
+fn plain_setup(cluster: &Cluster, options: &LoadOptions) -> Result<Setup> {
     let pid = cluster.thaw(MemberId(1), Part::ServerMain)?.pids.first().copied().context("find a server's process")?;
     let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).context("read a server's command line")?;
-    let same = |arg: &&str| SAME.iter().any(|name| arg.starts_with(name)) && !arg.contains('/');
-    Ok(line.split('\0').filter(same).map(str::to_owned).collect())
+    let names = || SAME.iter().chain(APPLIERS.iter().filter(|_| options.alike));
+    let same = |arg: &&str| names().any(|name| arg.starts_with(name)) && !arg.contains('/');
+    let mut setup = Setup { arguments: line.split('\0').filter(same).map(str::to_owned).collect(), ..Setup::default() };
+    if options.alike && options.engine == EngineKind::Postgres {
+        setup.checksums = true;
+        setup.files = ["m1.pem", "m1.key"].map(|name| cluster.base().join("tls").join(name)).into();
+        setup.arguments.extend(PROTECTED.map(str::to_owned));
+    }
+    Ok(setup)
+}
+
+// === impl Side ===
+
+impl Side {
+    /// Processor time that its proxy has taken.
+    pub(super) fn proxy_time(&self) -> Result<Option<Duration>> {
+        self.proxy.as_ref().map(|proxy| cpu_time(proxy.pid, proxy.threads)).transpose()
+    }
 }
 
 // === impl Stage ===
 
 impl Stage {
     /// Starts three servers without agents, three with them, and HAProxy before the latter.
-    pub(super) async fn build(
-        engine: EngineKind,
-        tool: &Tool,
-        in_memory: bool,
-        clients: u32,
-        settings: &[(String, String)],
-    ) -> Result<Self> {
+    pub(super) async fn build(options: &LoadOptions, tool: &Tool) -> Result<Self> {
+        let engine = options.engine;
         println!("starts plain replication, a cluster and HAProxy; {} rows for {}", tool.rows(), tool.name());
-        let volume = in_memory.then_some(VOLUME);
-        let places = crate::sessions::places(clients);
+        let volume = (options.disks == Disks::Memory).then_some(VOLUME);
+        // In turns the clients of both proxies are there at once.
+        let places = crate::sessions::places(2 * options.clients.iter().copied().max().unwrap_or_default());
         let mut builder = Cluster::builder(engine).server_setting("max_connections", places);
-        for (name, value) in settings {
+        for (name, value) in &options.set {
             builder = builder.server_setting(name, value);
         }
         for id in 1..=3 {
@@ -94,9 +120,8 @@ impl Stage {
         }
         let cluster = builder.start().await.context("start the cluster")?;
         cluster.wait_healthy(HEALTHY).await?;
-        let mut arguments = size_of_server(&cluster)?;
-        arguments.push(format!("--max-connections={places}"));
-        let setup = Setup { volume_mib: volume, arguments };
+        let mut setup = Setup { volume_mib: volume, ..plain_setup(&cluster, options)? };
+        setup.arguments.push(format!("--max-connections={places}"));
         let plain = Servers::prepare(engine, setup).await.context("start plain replication")?;
         let balancer = Balancer::start(&cluster)?;
         Ok(Self { engine, balancer, cluster, plain })

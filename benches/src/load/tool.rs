@@ -2,20 +2,20 @@
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use regent_chaos::cluster::Source;
 use regent_core::EngineKind;
 
-use super::figures::Run;
 use super::output::{self, Output};
+use super::running::Running;
 use super::sides::Side;
-use crate::footprint::cpu_time;
 
-/// Longest time to fill the tables, seconds.
-const FILL: u32 = 1800;
-/// More than its own time no run takes, seconds.
-const GRACE: u32 = 60;
+/// Longest time to fill the tables.
+const FILL: Duration = Duration::from_secs(1800);
+/// More than its own time no run takes.
+const GRACE: Duration = Duration::from_secs(60);
 
 /// What the clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -82,23 +82,28 @@ impl Tool {
     /// Makes and fills the tables.
     pub(super) async fn fill(&self, side: &Side) -> Result<()> {
         let command = if self.pgbench.is_some() {
-            let mut command = self.command(side, FILL);
+            let mut command = self.command(side);
             command.args(["--initialize", "--quiet", "--scale", &self.rows.div_ceil(100_000).to_string()]);
             command.arg(&side.account.database);
             command
         } else {
             // All scripts have the same table.
-            let mut command = self.sysbench(side, "oltp_insert", 1, FILL);
+            let mut command = self.sysbench(side, "oltp_insert", 1);
             command.arg("prepare");
             command
         };
-        finish(command).await.map(drop)
+        Running::start(command, FILL)?.turn(Duration::MAX).await.map(drop)
     }
 
-    /// One run, with what the proxy in between has cost.
-    pub(super) async fn run(&self, side: &Side, work: Work, clients: u32, seconds: u32) -> Result<Run> {
+    /// A run that does not count.
+    pub(super) async fn warm(&self, side: &Side, work: Work, seconds: u32) -> Result<()> {
+        self.start(side, work, 8, seconds)?.turn(Duration::MAX).await.map(drop)
+    }
+
+    /// Begins a run, which ends after `seconds` of the clock.
+    pub(super) fn start(&self, side: &Side, work: Work, clients: u32, seconds: u32) -> Result<Running> {
         let command = if self.pgbench.is_some() {
-            let mut command = self.command(side, seconds + GRACE);
+            let mut command = self.command(side);
             let threads = std::thread::available_parallelism().map_or(1, usize::from).min(clients as usize);
             command.args(["--no-vacuum", "--client", &clients.to_string(), "--jobs", &threads.to_string()]);
             command.args(["--time", &seconds.to_string()]);
@@ -115,23 +120,22 @@ impl Tool {
                 Work::Reads => "oltp_point_select",
                 Work::Mixed => "oltp_read_write",
             };
-            let mut command = self.sysbench(side, script, clients, seconds + GRACE);
+            let mut command = self.sysbench(side, script, clients);
             command.args([&format!("--time={seconds}"), "run"]);
             command
         };
-        let cost = || side.proxy.as_ref().map(|proxy| cpu_time(proxy.pid, proxy.threads)).transpose();
-        let before = cost()?;
-        let text = finish(command).await?;
-        let Output { transactions, tps, mean_ms, p95_ms } =
-            if self.pgbench.is_some() { output::pgbench(&text)? } else { output::sysbench(&text)? };
-        ensure!(transactions > 0, "not one transaction was committed:\n{text}");
-        let took = before.zip(cost()?).map(|(before, after)| after.saturating_sub(before));
-        let proxy_us = took.map(|took| took.as_secs_f64() * 1e6 / transactions as f64);
-        Ok(Run { tps, applied_tps: tps, mean_ms, p95_ms, proxy_us })
+        Running::start(command, Duration::from_secs(seconds.into()) + GRACE)
     }
 
-    fn sysbench(&self, side: &Side, script: &str, clients: u32, limit: u32) -> Command {
-        let mut command = self.command(side, limit);
+    /// The figures of a run that has `printed` this.
+    pub(super) fn read(&self, printed: &str) -> Result<Output> {
+        let output = if self.pgbench.is_some() { output::pgbench(printed)? } else { output::sysbench(printed)? };
+        ensure!(output.transactions > 0 && output.tps > 0.0, "not one transaction was committed:\n{printed}");
+        Ok(output)
+    }
+
+    fn sysbench(&self, side: &Side, script: &str, clients: u32) -> Command {
+        let mut command = self.command(side);
         command.args([script, "--db-driver=mysql", "--mysql-host=127.0.0.1", "--tables=1"]);
         command.args([format!("--mysql-port={}", side.port), format!("--mysql-user={}", side.account.user)]);
         command.args([format!("--mysql-password={}", side.account.password), format!("--mysql-db={}", side.account.database)]);
@@ -139,10 +143,10 @@ impl Tool {
         command
     }
 
-    /// The program, ended when it hangs, and when this process ends.
-    fn command(&self, side: &Side, limit: u32) -> Command {
+    /// The program, in a session of its own; it ends with this process.
+    fn command(&self, side: &Side) -> Command {
         let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "setsid", "timeout", "--foreground", "--kill-after=5", &limit.to_string()]);
+        command.args(["--pdeathsig", "KILL", "setsid"]);
         if let Some((root, program)) = &self.pgbench {
             command.arg("chroot").arg(root).arg(program).args(["--host=127.0.0.1", &format!("--port={}", side.port)]);
             command.arg(format!("--username={}", side.account.user));
@@ -152,17 +156,4 @@ impl Tool {
         }
         command
     }
-}
-
-/// Runs a program to its end; what it has printed.
-async fn finish(mut command: Command) -> Result<String> {
-    let output = tokio::task::spawn_blocking(move || command.stdin(Stdio::null()).output()).await;
-    let output = output.context("wait for the benchmark")?.context("start the benchmark")?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    if output.status.success() {
-        return Ok(text);
-    }
-    let said = format!("{text}{}", String::from_utf8_lossy(&output.stderr));
-    let end: Vec<&str> = said.lines().rev().filter(|line| !line.trim().is_empty()).take(6).collect();
-    bail!("the benchmark failed ({}): {}", output.status, end.into_iter().rev().collect::<Vec<_>>().join(" | "))
 }

@@ -13,7 +13,7 @@ use regent_core::{EngineKind, MemberId};
 use tokio::time::sleep;
 
 use super::round::Round;
-use super::{Fault, Options};
+use super::{Fault, Options, crowd};
 use crate::checker::{Appointments, Oracle, largest_gap};
 use crate::cluster::{Cluster, Isolation, Profile, member_of};
 use crate::record::Record;
@@ -196,9 +196,11 @@ impl Stage {
         let (began_ns, acked) = (self.record.now_ns(), self.record.totals().acked);
         let workload = Workload::start(&self.targets, &self.record, Load::light().among(self.shape.clients))?;
         let mut round = Round::new(fault.name, &self.cluster, &self.targets, &self.record, &mut self.rng, before.clone());
+        let mut came_ns = None;
         let outcome = async {
             round.warm_up().await?;
             if self.shape.clients > 0 {
+                came_ns = Some(self.record.now_ns());
                 round.load(Load::clients(self.shape.clients).among(self.shape.clients))?;
                 sleep(self.shape.at_work).await;
                 round.at = Instant::now();
@@ -219,10 +221,7 @@ impl Stage {
         let now_ns = self.record.now_ns();
         played.event.acknowledged = Some(self.record.totals().acked - acked);
         let mut acks = self.record.acks_since(began_ns);
-        if acks.iter().any(|ack| ack.writer >= CLIENTS) {
-            // The writer that measures logs in among all others: without that wait, for as long as nobody at all could write.
-            played.event.phases_ms.insert("nobody writes".to_owned(), largest_gap(&acks, fault_ns, now_ns).ms(now_ns));
-        }
+        played.event.phases_ms.extend(crowd::waits(&acks, came_ns, fault_ns, now_ns));
         acks.retain(|ack| ack.writer < CLIENTS);
         played.event.gap_ms = largest_gap(&acks, fault_ns, now_ns).ms(now_ns);
         let outcome = outcome.and_then(|after| stopped.map(|()| after));
