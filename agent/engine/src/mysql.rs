@@ -14,7 +14,6 @@
 mod accounts;
 mod adopt;
 mod alone;
-mod backlog;
 mod by_position;
 mod copy_watch;
 mod donor_relay;
@@ -83,7 +82,6 @@ pub struct Mysql {
     logins: logins::Logins,
     /// A promotion left its channel behind; removed by the next call that is not urgent.
     channel_left: AtomicBool,
-    backlog: backlog::Backlog,
     /// All members, as the last order to follow named them: their accounts must exist once we are primary.
     members: Mutex<BTreeSet<MemberId>>,
     /// As it was told last.
@@ -116,7 +114,6 @@ impl Mysql {
             admin_port,
             logins: logins::Logins::new(&config),
             channel_left: AtomicBool::new(false),
-            backlog: backlog::Backlog::default(),
             members: Mutex::default(),
             acknowledge: Mutex::default(),
             logs: my_kept_log::Found::default(),

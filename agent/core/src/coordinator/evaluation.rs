@@ -11,9 +11,6 @@ use crate::message::{FrozenAnswer, ServerStatus, Unfit};
 use crate::state::SyncMode;
 use crate::time::Clocks;
 
-/// A member that would be chosen if it had applied what it holds is waited for so long after its first answer, though another one is fit.
-const BETTER_PATIENCE: Duration = Duration::from_millis(100);
-
 // === impl Coordinator ===
 
 impl Coordinator {
@@ -59,7 +56,7 @@ impl Coordinator {
                 && now.at_least_since(replacement.began) < SWITCHOVER_PATIENCE
         });
         match verdict {
-            Verdict::Appoint { member, .. } if wait_for_target || self.awaits_better(now, replacement, member) => {}
+            Verdict::Appoint { .. } if wait_for_target => {}
             Verdict::Appoint { member, counted } => {
                 let candidate = candidates.get(&member);
                 if self.prefers_restart(now, Some(member), candidate) {
@@ -77,21 +74,6 @@ impl Coordinator {
                 self.restart_in_place(now, lease_over, hurries);
             }
         }
-    }
-
-    /// Whether somebody who still applies has more to it than `fit`, and may be done in a moment.
-    fn awaits_better(&self, now: Clocks, replacement: &Replacement, fit: MemberId) -> bool {
-        let mut soon = self.candidates(now, replacement);
-        let lag_s = soon.get(&fit).map_or(0, |fit| fit.lag_s);
-        for applier in soon.values_mut().filter(|candidate| candidate.unfit == Some(Unfit::Applies)) {
-            // Of equals the one that is done wins.
-            (applier.unfit, applier.lag_s) = (None, applier.lag_s.max(lag_s.saturating_add(1)));
-        }
-        let Verdict::Appoint { member, .. } = choose(&self.state, &soon, replacement.to, self.primary_position()) else {
-            return false;
-        };
-        member != fit
-            && replacement.answers.get(&member).is_some_and(|answered| now.at_least_since(answered.first) < BETTER_PATIENCE)
     }
 
     /// Whether a member that may hold more than the others has been waited for long enough.

@@ -22,8 +22,7 @@ impl Replacement {
             answer.unfit = Some(Unfit::For(format!("held {before}, and only {} now", answer.position)));
             answer.position.clone_from(before);
         }
-        let first = self.answers.get(&from).map_or(now, |before| before.first);
-        self.answers.insert(from, Answered { at: now, first, is_last_word: true, answer });
+        self.answers.insert(from, Answered { at: now, is_last_word: true, answer });
     }
 
     /// Whose answers count: not of those that may have forgotten what they acknowledged.

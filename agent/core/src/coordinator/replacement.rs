@@ -68,8 +68,6 @@ pub(crate) enum Stage {
 #[derive(Clone, Debug)]
 pub(crate) struct Answered {
     pub(crate) at: Clocks,
-    /// When it answered for the first time.
-    pub(crate) first: Clocks,
     /// It has not been asked again after this.
     pub(crate) is_last_word: bool,
     pub(crate) answer: FrozenAnswer,

@@ -53,17 +53,6 @@ fn whoever_holds_more_is_asked_again_at_once_for_as_long_as_it_applies() {
 }
 
 #[test]
-fn a_higher_priority_is_waited_for_a_moment() {
-    for (ms, unfit, wanted) in [(90, None, B), (120, Some(Unfit::Applies), C)] {
-        let mut state = serving();
-        state.members.get_mut(&B).expect("a member").tags.priority = 1;
-        let mut failover = Failover::of(state);
-        assert_eq!(appointments(&failover.answer(15, B, 9, Some(Unfit::Applies))), []);
-        assert_eq!(appointments(&failover.answer(ms, B, 9, unfit)), [(wanted, AppointReason::Crash)]);
-    }
-}
-
-#[test]
 fn a_forced_failover_waits_for_who_holds_more_and_not_for_ever() {
     let late = 2 * serving().settings.failover.restart_timeout_ms;
     for (ms, unfit, wanted) in [(2000, None, B), (late, Some(Unfit::Applies), C)] {

@@ -15,7 +15,7 @@ use super::state::{Channel, State, gtids};
 use super::{Mysql, by_position, log_place};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, Session, Target, literal, seconds};
+use crate::my_session::{APPLY, Call, Session, Target, literal, seconds};
 use crate::my_tls;
 use crate::types::{Held, Upstream};
 use crate::wire;
@@ -50,7 +50,8 @@ impl Mysql {
         }
         let unfit = match state.unfit().or_else(|| by_position::overshoots(&state, reach?)) {
             Some(reason) => Some(Unfit::For(reason)),
-            None => self.backlog.apply(&state, &mut session, call).await?,
+            None if !still_applies(&state, &mut session, call).await? => None,
+            None => Some(State::read(&mut session, call).await?.applier_stopped().map_or(Unfit::Applies, Unfit::For)),
         };
         Ok(Held { position: Position::Mysql(state.held()), origin: state.uuid.clone(), unfit })
     }
@@ -72,7 +73,6 @@ impl Mysql {
             members.clone_from(&upstream.members.iter().copied().collect());
         }
         self.config.wire.follows(upstream.member);
-        self.backlog.forget();
         let mut session = self.control(call).await?;
         let mut state = State::read(&mut session, call).await?;
         if state.sync_relay_log != upstream.sync_relay_log() {
@@ -270,6 +270,37 @@ impl Mysql {
             heartbeat % 1000,
         )
     }
+}
+
+/// Whether a frozen replica cannot take over yet. If locks of clients keep it from applying, their sessions are ended.
+async fn still_applies(state: &State, session: &mut Session, call: &Call) -> Result<bool, EngineError> {
+    let Some(channel) = state.channel.as_ref().filter(|channel| !channel.drained(&state.executed)) else { return Ok(false) };
+    if !channel.applier_on
+        && let Err(failed) = session.run(call, "START REPLICA SQL_THREAD").await
+    {
+        tracing::warn!(error = %failed, "what was received is not applied yet");
+        return Ok(true);
+    }
+    let late = match state.is_by_position() {
+        // It is asked again, and tells its place then.
+        true => "1".to_owned(),
+        false => format!("WAIT_FOR_EXECUTED_GTID_SET({}, {})", literal(&channel.received.to_string()), APPLY.as_secs_f64()),
+    };
+    let sql = format!(
+        "SELECT {late} AS late, (SELECT COUNT(*) FROM performance_schema.processlist \
+         WHERE USER = 'system user' AND STATE LIKE 'Waiting for % lock') + (SELECT COUNT(*) \
+         FROM performance_schema.data_lock_waits w JOIN performance_schema.threads t ON t.THREAD_ID = w.BLOCKING_THREAD_ID \
+         WHERE t.NAME = 'thread/sql/one_connection') AS held_up"
+    );
+    let row = session.row(call, &sql).await?.unwrap_or_default();
+    if row.number("late") == Some(0) {
+        return Ok(false);
+    }
+    if row.number("held_up") != Some(0) {
+        tracing::warn!("Locks of clients keep this replica from applying what it holds: their sessions are ended");
+        session.run(call, "SET GLOBAL offline_mode = ON").await?;
+    }
+    Ok(true)
 }
 
 /// What comes before a start of the receiver; [`see_attached`] asks for errors since then.
