@@ -71,6 +71,10 @@ impl<T> Book<T> {
         });
     }
 
+    pub(crate) fn has(&self, number: u64) -> bool {
+        self.guests.contains_key(&number)
+    }
+
     /// Not idle any more.
     pub(crate) fn stay(&mut self, number: u64) {
         let Some(guest) = self.guests.get_mut(&number) else { return };

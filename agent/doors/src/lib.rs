@@ -95,6 +95,14 @@ impl Place {
         self.doors.book().stay(self.number);
     }
 
+    /// [`Place::stay`] for one who will not listen any more. False: it was sent away before.
+    #[must_use]
+    pub fn keep(&self) -> bool {
+        let mut book = self.doors.book();
+        book.stay(self.number);
+        book.has(self.number)
+    }
+
     /// It does nothing any more, and gives way where the port is full.
     pub fn rest(&self) {
         self.doors.book().rest(self.number);
@@ -124,8 +132,8 @@ mod tests {
         let second = doors.enter(address).unwrap();
         first.sent_away().await;
         assert!(second.crowded && !first.crowded);
+        assert!(second.keep() && !first.keep());
         drop(first);
-        second.stay();
         assert!(doors.enter(address).is_none(), "it is at work");
         drop(second);
         assert!(!doors.enter(address).unwrap().crowded);

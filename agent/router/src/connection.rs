@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::hold::{Gauged, Hold, client_gone, rewatch};
+use crate::lanes::Lanes;
 use crate::metrics::{PortMetrics, Refusal};
 use crate::names::Names;
 use crate::origins::Origins;
@@ -105,17 +106,17 @@ enum End {
 // === impl Port ===
 
 impl Port {
-    /// Serves one accepted connection to its end, on the thread that polls this.
-    pub(crate) async fn take(self: Arc<Self>, client: std::net::TcpStream, from: IpAddr, place: Place) {
-        // In a box: a session of days keeps no room for the waits of its first moment.
-        let Some(mut session) = Box::pin(self.reach(client, from, place)).await else { return };
-        session.forward().await;
+    /// Serves one accepted connection until it ends, or one of `lanes` carries it.
+    pub(crate) async fn take(self: Arc<Self>, client: TcpStream, from: IpAddr, place: Place, lanes: Arc<Lanes>) {
+        let Some(session) = self.reach(client, from, place).await else { return };
+        if let Err(error) = session.for_lane().and_then(|session| lanes.carry(session)) {
+            tracing::warn!(%error, "connection lost: nobody can carry it");
+        }
     }
 
     /// Finds a server for a client and begins their session, or ends the client.
-    async fn reach(&self, client: std::net::TcpStream, from: IpAddr, place: Place) -> Option<Box<Session<'_>>> {
+    async fn reach(self: &Arc<Self>, client: TcpStream, from: IpAddr, place: Place) -> Option<Session<TcpStream>> {
         let lost = |error: &io::Error| tracing::warn!(%error, "connection lost: it cannot be watched");
-        let client = TcpStream::from_std(client).inspect_err(lost).ok()?;
         prepare(&client);
         let found = match self.introduction(&client, &place).await {
             Ok(stays) => self.wait_for_server((&client, stays), from, &place).await,

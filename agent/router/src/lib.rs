@@ -14,6 +14,7 @@
 mod connection;
 mod counted;
 mod hold;
+mod lane;
 mod lanes;
 mod listener;
 mod memory;
@@ -21,6 +22,7 @@ mod metrics;
 mod names;
 mod origins;
 pub mod passing;
+mod polled;
 mod relay;
 mod route;
 mod router;
@@ -28,6 +30,7 @@ mod session;
 mod socket;
 mod stranger;
 mod table;
+mod unread;
 
 pub use memory::connections_that_fit;
 pub use metrics::RouterMetrics;

@@ -30,7 +30,7 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Accepts until the router stops; each connection is a task of `tasks` on one of `lanes`, and has one of the places `connections`.
+/// Accepts until the router stops; each connection begins as one of `tasks`, goes on on one of `lanes`, and has one of the places `connections`.
 pub(crate) async fn accept(
     listener: TcpListener,
     port: Arc<Port>,
@@ -57,11 +57,6 @@ pub(crate) async fn accept(
             reset(client);
             continue;
         };
-        match lanes.next().and_then(|lane| Ok((lane, client.into_std()?))) {
-            Ok((lane, client)) => {
-                tasks.spawn_on(Arc::clone(&port).take(client, from, place), &lane);
-            }
-            Err(error) => tracing::warn!(%error, "connection lost: nobody can carry it"),
-        }
+        tasks.spawn(Arc::clone(&port).take(client, from, place, Arc::clone(&lanes)));
     }
 }

@@ -30,22 +30,27 @@ struct Way {
 }
 
 /// Copies both ways until both have ended, each side hearing of the other's end; or until the first error of either stream.
-pub(crate) struct Relay<A, B> {
-    pub(crate) one: A,
-    pub(crate) other: B,
+pub(crate) struct Relay<S> {
+    pub(crate) one: S,
+    pub(crate) other: S,
     there: Way,
     back: Way,
 }
 
 // === impl Relay ===
 
-impl<A, B> Relay<A, B> {
-    pub(crate) fn new(one: A, other: B) -> Self {
+impl<S> Relay<S> {
+    pub(crate) fn new(one: S, other: S) -> Self {
         Self { one, other, there: Way::default(), back: Way::default() }
+    }
+
+    /// Goes on where it is, by another kind of streams.
+    pub(crate) fn try_map<T>(self, change: impl Fn(S) -> io::Result<T>) -> io::Result<Relay<T>> {
+        Ok(Relay { one: change(self.one)?, other: change(self.other)?, there: self.there, back: self.back })
     }
 }
 
-impl<A: AsyncRead + AsyncWrite + Unpin, B: AsyncRead + AsyncWrite + Unpin> Future for Relay<A, B> {
+impl<S: AsyncRead + AsyncWrite + Unpin> Future for Relay<S> {
     type Output = io::Result<()>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {

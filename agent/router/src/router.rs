@@ -25,7 +25,7 @@ use crate::stranger::{SEATS, Speaks};
 use crate::table::{Stale, Table};
 
 /// How long a stopping router waits for its tasks.
-pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Options of the router.
 #[derive(Clone, Debug)]
@@ -72,8 +72,6 @@ pub struct Router {
     read_only: Option<SocketAddr>,
     stop: CancellationToken,
     tasks: TaskTracker,
-    /// Carry the sessions until all are over.
-    _lanes: Arc<Lanes>,
 }
 
 /// Tells the router where connections go.
@@ -81,6 +79,7 @@ pub struct Router {
 pub struct RouterHandle {
     table: Arc<watch::Sender<Arc<Table>>>,
     origins: Arc<Origins>,
+    lanes: Arc<Lanes>,
 }
 
 // === impl RouterOptions ===
@@ -106,7 +105,7 @@ impl Router {
         let (sender, table) = watch::channel(Arc::new(Table::default()));
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
-        let lanes = Arc::new(Lanes::new(tasks.clone()));
+        let lanes = Arc::new(Lanes::new(stop.clone(), tasks.clone()));
         // An address may have them all, for pools are large: but who has fewer takes from who has most.
         let doors = |all| Doors::new(Limits { all, each: all, yields: Yields::Newest });
         let (connections, places) = (doors(options.max_connections), doors(options.max_held));
@@ -147,8 +146,8 @@ impl Router {
             tasks.spawn(accept(listener, port(Kind::ReadOnly, "read_only"), connections, tasks.clone(), Arc::clone(&lanes)));
         }
         tracing::info!(%read_write, read_only = ?read_only_address, "router listens");
-        let handle = RouterHandle { table: Arc::new(sender), origins };
-        Ok(Self { handle, read_write, read_only: read_only_address, stop, tasks, _lanes: lanes })
+        let handle = RouterHandle { table: Arc::new(sender), origins, lanes };
+        Ok(Self { handle, read_write, read_only: read_only_address, stop, tasks })
     }
 
     /// What drives this router.
@@ -171,18 +170,22 @@ impl Router {
 
     /// Stops accepting, cuts all connections and waits at most a second for their end.
     pub async fn shutdown(self) {
-        self.stop.cancel();
-        self.tasks.close();
+        self.end();
         if tokio::time::timeout(STOP_TIMEOUT, self.tasks.wait()).await.is_err() {
             tracing::warn!("router tasks did not end in time");
         }
+    }
+
+    fn end(&self) {
+        self.stop.cancel();
+        self.handle.lanes.cut();
+        self.tasks.close();
     }
 }
 
 impl Drop for Router {
     fn drop(&mut self) {
-        self.stop.cancel();
-        self.tasks.close();
+        self.end();
     }
 }
 
@@ -225,6 +228,9 @@ impl RouterHandle {
         });
         // After the new table is visible: who is cut finds the new route when it asks again.
         cuts.iter().for_each(CancellationToken::cancel);
+        if !cuts.is_empty() {
+            self.lanes.cut();
+        }
         taken
     }
 

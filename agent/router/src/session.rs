@@ -2,7 +2,10 @@
 //! its first moment needs is in [`Session::begin`].
 
 use std::io;
+use std::os::fd::AsFd;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
 use regent_doors::{Place, Seat};
 use tokio::net::TcpStream;
@@ -13,8 +16,9 @@ use crate::counted::Counted;
 use crate::hold::Gauged;
 use crate::metrics::Refusal;
 use crate::origins::Beginning;
+use crate::polled::Polled;
 use crate::relay::Relay;
-use crate::socket::{mark_reset, prepare};
+use crate::socket::{mark_orderly, mark_reset, prepare};
 use crate::stranger::Stranger;
 
 /// A server that has taken the connection.
@@ -25,66 +29,97 @@ pub(crate) struct Reached {
 }
 
 /// Both sides are reset when it is dropped, unless they have ended it themselves.
-pub(crate) struct Session<'a> {
-    port: &'a Port,
-    relay: Relay<Counted, Counted>,
+pub(crate) struct Session<S> {
+    port: Arc<Port>,
+    relay: Relay<Counted<S>>,
     cut: CancellationToken,
-    is_clean: bool,
     place: Place,
-    _open: Gauged,
+    open: Gauged,
+}
+
+/// How a session's turn on its lane has ended.
+pub(crate) enum Turn {
+    /// For the kernel.
+    Waits,
+    /// There is more to copy.
+    Unfinished,
+    Over,
 }
 
 // === impl Session ===
 
-impl<'a> Session<'a> {
+impl Session<TcpStream> {
     /// Copies both ways until the client has said who it is. `None`: it has ended before.
     pub(crate) async fn begin(
-        port: &'a Port,
+        port: &Arc<Port>,
         client: TcpStream,
         Reached { server, cut }: Reached,
         place: Place,
         seat: Option<Seat>,
-    ) -> Option<Box<Self>> {
+    ) -> Option<Self> {
         prepare(&server);
+        mark_reset(&client);
+        mark_reset(&server);
         let stranger = Arc::new(Stranger::new(port.speaks));
         let client = Counted::to_client(client, &port.metrics.bytes_out, &stranger);
         let server = Counted::to_server(server, &port.metrics.bytes_in, &stranger, port.tells_origins.then(Beginning::default));
         let (relay, open) = (Relay::new(client, server), Gauged::new(&port.metrics.open));
-        let mut session = Box::new(Self { port, relay, cut, is_clean: false, place, _open: open });
+        let mut session = Self { port: Arc::clone(port), relay, cut, place, open };
         tokio::select! {
             biased;
             () = stranger.overstays(seat.as_ref()) => port.metrics.refused(Refusal::Silent),
-            () = session.forward() => {}
+            () = session.cut.cancelled() => port.metrics.cut.inc(),
+            () = port.stop.cancelled() => {}
+            () = session.place.sent_away() => port.metrics.refused(Refusal::TooMany),
+            result = &mut session.relay => session.ended(result),
             // After the relay, which learns it.
             () = stranger.is_known() => {
-                session.place.stay();
-                return Some(session);
+                if session.place.keep() {
+                    return Some(session);
+                }
+                port.metrics.refused(Refusal::TooMany);
             }
         }
         None
     }
 
-    /// Copies both ways until it is over; loses nothing when it is given up before. No deadline: keep-alive ends it when a peer is dead.
-    pub(crate) async fn forward(&mut self) {
-        tokio::select! {
-            biased;
-            () = self.cut.cancelled() => self.port.metrics.cut.inc(),
-            () = self.port.stop.cancelled() => {}
-            () = self.place.sent_away() => self.port.metrics.refused(Refusal::TooMany),
-            result = &mut self.relay => match result {
-                Ok(()) => self.is_clean = true,
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => self.port.metrics.refused(Refusal::OwnHeader),
-                Err(_) => {}
-            },
-        }
+    /// Takes it from the runtime, with the bytes that are under way.
+    pub(crate) fn for_lane(self) -> io::Result<Session<Polled>> {
+        let Self { port, relay, cut, place, open } = self;
+        Ok(Session { port, relay: relay.try_map(|side| side.try_map(Polled::new))?, cut, place, open })
     }
 }
 
-impl Drop for Session<'_> {
-    fn drop(&mut self) {
-        if !self.is_clean {
-            mark_reset(&self.relay.one.stream);
-            mark_reset(&self.relay.other.stream);
+impl Session<Polled> {
+    pub(crate) fn sockets(&mut self) -> [&mut Polled; 2] {
+        [&mut self.relay.one.stream, &mut self.relay.other.stream]
+    }
+
+    /// Copies both ways what can be copied at once. No deadline: the kernel ends it when a peer is dead.
+    pub(crate) fn turn(&mut self) -> Turn {
+        if let Poll::Ready(result) = Pin::new(&mut self.relay).poll(&mut Context::from_waker(Waker::noop())) {
+            self.ended(result);
+            return Turn::Over;
+        }
+        if self.sockets().map(Polled::end_turn).contains(&true) { Turn::Unfinished } else { Turn::Waits }
+    }
+
+    /// Whether the route still leads to its server. If not it is counted as cut, and is to be dropped.
+    pub(crate) fn goes_on(&self) -> bool {
+        let is_cut = self.cut.is_cancelled();
+        if is_cut {
+            self.port.metrics.cut.inc();
+        }
+        !is_cut
+    }
+}
+
+impl<S: AsFd> Session<S> {
+    fn ended(&self, result: io::Result<()>) {
+        match result {
+            Ok(()) => [&self.relay.one.stream, &self.relay.other.stream].into_iter().for_each(mark_orderly),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => self.port.metrics.refused(Refusal::OwnHeader),
+            Err(_) => {}
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Options of sockets: small delays, dead peers noticed, a reset on demand.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use rustix::net::sockopt;
@@ -31,10 +32,17 @@ pub(crate) fn prepare(stream: &TcpStream) {
     }
 }
 
+/// Lifts the limit of [`prepare`] for data that nobody acknowledges, or sets it again; see [`crate::unread`].
+pub(crate) fn be_patient(stream: impl AsFd, is_patient: bool) {
+    if let Err(error) = sockopt::set_tcp_user_timeout(stream, if is_patient { 0 } else { USER_TIMEOUT_MS }) {
+        tracing::debug!(%error, "the limit for a silent peer is as it was");
+    }
+}
+
 /// Lets the kernel acknowledge what comes next without its usual 40 ms of waiting for an answer to go with it. Some drivers
 /// (sqlx) leave Nagle's algorithm on and send two packets in a row, as MySQL's login by TLS begins: the second one would wait
 /// for the acknowledgement of the first. The kernel forgets this with the next packet that is sent.
-pub(crate) fn acknowledge_at_once(stream: &TcpStream) {
+pub(crate) fn acknowledge_at_once(stream: impl AsFd) {
     if let Err(error) = sockopt::set_tcp_quickack(stream, true) {
         tracing::debug!(%error, "the client's first packets are acknowledged late");
     }
@@ -50,5 +58,12 @@ pub(crate) fn reset(stream: TcpStream) {
 pub(crate) fn mark_reset(stream: &TcpStream) {
     if let Err(error) = sockopt::set_socket_linger(stream, Some(Duration::ZERO)) {
         tracing::debug!(%error, "linger not set: the peer sees an orderly close");
+    }
+}
+
+/// Takes that back: what `stream` has not sent when it is closed still goes out.
+pub(crate) fn mark_orderly(stream: impl AsFd) {
+    if let Err(error) = sockopt::set_socket_linger(stream, None) {
+        tracing::debug!(%error, "linger not taken back: the peer may see a reset");
     }
 }
