@@ -19,6 +19,7 @@ mod error;
 mod link;
 pub(crate) mod network;
 mod peers;
+mod served;
 pub(crate) mod server;
 mod socket;
 mod warm;

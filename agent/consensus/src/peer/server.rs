@@ -18,14 +18,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use hyper::body::{Body as _, Frame, Incoming};
 use hyper::header::{CONNECTION, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
 use regent_core::MemberId;
@@ -43,6 +39,7 @@ use tokio_rustls::TlsAcceptor;
 use super::budget::Budgets;
 use super::donation::{CLOSED_MAX, SILENCE_MAX};
 use super::network::{APPEND, HEARTBEAT, PRE_VOTE, SNAPSHOT, SnapshotMessage, TRANSFER, VOTE};
+use super::served::{Body, serve};
 use super::{CONTROL_BODY_MAX, PeerHandler, RAFT_BODY_MAX, TIMEOUT_HEADER, socket};
 use crate::consensus::propose::Proposer;
 use crate::raft::{Raft, Snapshot, Types, Vote};
@@ -65,8 +62,6 @@ const STRANGERS: Limits = Limits { all: 256, each: 32, yields: Yields::Oldest };
 const CALLERS: Limits = Limits { all: 512, each: 96, yields: Yields::Oldest };
 
 const HANDSHAKE_MAX: Duration = Duration::from_secs(3);
-/// hyper applies it to the wait for the next request too, so it bounds idle connections.
-const IDLE_MAX: Duration = Duration::from_secs(60);
 const REQUEST_MAX: Duration = Duration::from_secs(60);
 
 /// What the port serves.
@@ -108,7 +103,6 @@ struct Caller {
     place: Place,
 }
 
-type Body = UnsyncBoxBody<Bytes, io::Error>;
 type Reply = Result<Response<Body>, (StatusCode, String)>;
 
 // === impl Server ===
@@ -161,20 +155,10 @@ impl Server {
         let own =
             callers.enter(number(self.account(member))).ok_or_else(|| format!("{name} has too many connections at work"))?;
         drop(place);
-        let caller = Arc::new(Caller { member, socket, chain, believed: AtomicU64::new(edition), place: own });
-        let this = Arc::clone(&caller);
-        let service = service_fn(move |request| {
-            let (server, caller) = (Arc::clone(&self), Arc::clone(&caller));
-            Box::pin(async move { Ok::<_, std::convert::Infallible>(server.answer(&caller, request).await) })
-        });
-        let served = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(IDLE_MAX)
-            .max_buf_size(1 << 17)
-            .serve_connection(TokioIo::new(stream), service);
+        let caller = Caller { member, socket, chain, believed: AtomicU64::new(edition), place: own };
         tokio::select! {
-            served = served => served.map_err(|error| error.to_string()),
-            () = this.place.sent_away() => Err(format!("{name} has too many connections")),
+            served = serve(stream, |request| self.answer(&caller, request)) => served.map_err(|error| error.to_string()),
+            () = caller.place.sent_away() => Err(format!("{name} has too many connections")),
         }
     }
 
