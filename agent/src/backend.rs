@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use regent_api::{ActError, Action, Api, ApiOptions, Backend, Metrics, ServerFacts};
-use regent_consensus::ProposeError;
+use regent_consensus::{CallError, ProposeError};
 use regent_core::backup::{BackupStatus, RestoreStatus};
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::settings::Acknowledge;
@@ -97,6 +97,26 @@ impl AgentBackend {
         timeout(ASK, ask).await.ok().flatten().unwrap_or_else(|| self.cluster())
     }
 
+    /// The leader's view. Most of it is the history, which this member has itself unless it is behind.
+    async fn cluster_of(&self, leader: MemberId) -> Option<ClusterView> {
+        let consensus = self.shared.consensus();
+        match consensus.call(leader, PeerRequest::PresentStatus, ASK).await {
+            Ok(PeerReply::Cluster(told)) => {
+                let state = Arc::clone(&consensus.state().borrow().state);
+                if let Some(history) = state.history_ending(told.history) {
+                    return Some(ClusterView { history, ..*told });
+                }
+            }
+            // An older agent.
+            Err(CallError::Refused { .. }) => {}
+            _ => return None,
+        }
+        match consensus.call(leader, PeerRequest::ClusterStatus, ASK).await {
+            Ok(PeerReply::Cluster(told)) => Some(*told),
+            _ => None,
+        }
+    }
+
     fn shot(&self) -> Arc<(MemberView, ClusterView)> {
         Arc::clone(&self.shared.snapshot.read().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
@@ -150,12 +170,12 @@ impl Backend for AgentBackend {
                 return view;
             }
             if let Some(leader) = view.leader.filter(|_| !leads)
-                && let Ok(PeerReply::Cluster(told)) = self.shared.consensus().call(leader, PeerRequest::ClusterStatus, ASK).await
+                && let Some(told) = self.cluster_of(leader).await
                 && told.leader == Some(leader)
                 && !view.is_newer(&told)
                 && heard(&told, leader)
             {
-                return with_own(*told, &view, me);
+                return with_own(told, &view, me);
             }
             sleep(LOOK).await;
         }

@@ -60,7 +60,7 @@ pub enum PeerRequest {
     MemberStatus,
     /// What the leader knows of the cluster.
     ClusterStatus,
-    /// The same without the history. An agent that does not know it answers 400.
+    /// The same with no more of the history than its newest entries. An agent that does not know it answers 400.
     PresentStatus,
     /// What the server's tables hold. An agent that does not know it answers 400.
     Verify(Box<crate::verify::Question>),

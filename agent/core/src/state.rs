@@ -5,6 +5,7 @@
 mod apply;
 mod beginnings;
 mod command;
+mod history;
 mod members;
 mod outside;
 mod restoring;

@@ -68,8 +68,15 @@ impl ClusterView {
     #[must_use]
     pub fn is_newer(&self, other: &Self) -> bool {
         let serves = |view: &Self| view.phase == Some(Phase::Serving);
-        let rank = |view: &Self| (view.generation, view.epoch, serves(view), view.history.len());
-        rank(self) > rank(other)
+        let rank = |view: &Self| (view.generation, view.epoch, serves(view));
+        rank(self) > rank(other) || (rank(self) == rank(other) && self.remembers_more(other))
+    }
+
+    /// Whether its history goes on where that of `other` ends. The length does not tell: it has a bound.
+    #[must_use]
+    pub fn remembers_more(&self, other: &Self) -> bool {
+        let Some(last) = other.history.last() else { return !self.history.is_empty() };
+        self.history.iter().rev().position(|entry| entry.is(last)).is_some_and(|later| later > 0)
     }
 
     /// Who could not follow the new primary after a switchover to `to`, or to the best candidate, for its server is older; with the

@@ -33,7 +33,7 @@ pub(crate) enum Event {
     ShowMember(oneshot::Sender<MemberView>),
     /// Somebody wants to see the cluster as this agent knows it.
     ShowCluster(oneshot::Sender<ClusterView>),
-    /// The same without the history.
+    /// The same with no more of the history than its newest entries.
     ShowPresent(oneshot::Sender<ClusterView>),
     /// The leader's picture of the cluster.
     LeaderView(Box<ClusterView>),

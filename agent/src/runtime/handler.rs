@@ -7,6 +7,7 @@ use bytes::Bytes;
 use regent_consensus::PeerHandler;
 use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest};
+use regent_core::view::ClusterView;
 use regent_engine::Engine;
 use tokio::sync::{mpsc, oneshot};
 
@@ -16,6 +17,8 @@ use super::{Event, Shared, copies, members, passwords};
 pub(crate) struct Handler {
     pub(crate) shared: Arc<Shared>,
     pub(crate) engine: Option<Arc<dyn Engine>>,
+    /// Pictures of the cluster are large, and all members ask at once: one is made when the one before was sent, and no order waits for more.
+    pub(crate) showing: tokio::sync::Mutex<()>,
 }
 
 // === impl Handler ===
@@ -26,6 +29,14 @@ impl Handler {
         let (sender, receiver) = oneshot::channel();
         self.shared.send(event(sender)).await;
         receiver.await.ok()
+    }
+
+    async fn show(&self, event: fn(oneshot::Sender<ClusterView>) -> Event) -> PeerReply {
+        let _turn = self.showing.lock().await;
+        match self.ask(event).await {
+            Some(view) => PeerReply::Cluster(Box::new(view)),
+            None => PeerReply::Failed("the agent is ending".to_owned()),
+        }
     }
 
     fn leader(&self) -> Option<MemberId> {
@@ -71,14 +82,8 @@ impl PeerHandler for Handler {
                 Some(view) => PeerReply::Member(Box::new(view)),
                 None => PeerReply::Failed("the agent is ending".to_owned()),
             },
-            PeerRequest::ClusterStatus => match self.ask(Event::ShowCluster).await {
-                Some(view) => PeerReply::Cluster(Box::new(view)),
-                None => PeerReply::Failed("the agent is ending".to_owned()),
-            },
-            PeerRequest::PresentStatus => match self.ask(Event::ShowPresent).await {
-                Some(view) => PeerReply::Cluster(Box::new(view)),
-                None => PeerReply::Failed("the agent is ending".to_owned()),
-            },
+            PeerRequest::ClusterStatus => self.show(Event::ShowCluster).await,
+            PeerRequest::PresentStatus => self.show(Event::ShowPresent).await,
             PeerRequest::Verify(question) => {
                 PeerReply::Verify(Box::new(self.shared.verify.answer(&self.shared, *question).await))
             }

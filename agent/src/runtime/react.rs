@@ -39,7 +39,9 @@ impl Runtime {
                 let _gone = reply.send(self.cluster_view(clock::now()));
             }
             Event::ShowPresent(reply) => {
-                let _gone = reply.send(self.present_view(clock::now()));
+                let mut view = self.present_view(clock::now());
+                view.history = self.member.state().newest_history();
+                let _gone = reply.send(view);
             }
             Event::LeaderView(view) => self.leader_view = Some(*view),
             Event::Quorum(age_ms) => self.routing.quorum(clock::now(), age_ms),

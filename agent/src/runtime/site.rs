@@ -367,7 +367,7 @@ impl Site {
             let view = self.look().await?;
             match view.handed_over {
                 Some(to) if to.heir == heir && view.epoch > ends => return Ok(to),
-                _ if view.epoch == ends && view.history.len() > before.history.len() && view.switchover.is_none() => {
+                _ if view.epoch == ends && view.remembers_more(&before) && view.switchover.is_none() => {
                     bail!("the other site goes on: {}", view.history.last().map_or("", |entry| &entry.why))
                 }
                 _ => ensure!(Instant::now() < until, "the other site has not stopped in time: {}", view.status),

@@ -332,7 +332,7 @@ async fn start_consensus(
         timings: Timings::of(&config.settings),
         tls: place.tls.clone(),
         listen: SocketAddr::new(config.listen.host, config.listen.peer),
-        handler: Arc::new(Handler { shared: Arc::clone(shared), engine }),
+        handler: Arc::new(Handler { shared: Arc::clone(shared), engine, showing: Default::default() }),
     };
     let consensus = Consensus::start(options).await?;
     consensus.learn_addresses(&place.peers);

@@ -1,8 +1,8 @@
 //! The state machine: a command in, the next state out. Deterministic; the same on every member.
 
 use super::{
-    Applied, AppointReason, Appointment, ClusterState, Command, HISTORY_MAX, HistoryEntry, Outcome, Phase, Primary, Rejection,
-    Switchover, SyncChange, SyncMode,
+    Applied, AppointReason, Appointment, ClusterState, Command, HistoryEntry, Outcome, Phase, Primary, Rejection, Switchover,
+    SyncChange, SyncMode,
 };
 use crate::ids::{EngineKind, Epoch, MemberId};
 use crate::position::Position;
@@ -200,16 +200,6 @@ impl ClusterState {
     /// The newest epoch's primary is on this timeline: the next ones get higher numbers.
     fn know_timeline(&mut self, timeline: u32) {
         self.timeline_base = self.timeline_base.max(i64::from(timeline).checked_sub_unsigned(self.epoch.0));
-    }
-
-    pub(super) fn remember(&mut self, entry: HistoryEntry) {
-        self.history.push_back(entry);
-        while self.history.len() > HISTORY_MAX {
-            // By this one it is known that a site was given up, which may come back.
-            let kept = super::taken_over(&self.history).map(|entry| entry.epoch);
-            let is_first = kept.is_some() && kept == self.history.front().map(|entry| entry.epoch);
-            self.history.remove(usize::from(is_first));
-        }
     }
 
     fn newest_appointment_mut(&mut self) -> Option<&mut HistoryEntry> {
