@@ -39,7 +39,7 @@ use place::Place;
 use program::Gets;
 use report::Report;
 
-/// What `regent adopt` is told.
+// What `regent adopt` is told.
 #[derive(Clone, clap::Args)]
 pub(crate) struct AdoptArgs {
     #[command(flatten)]

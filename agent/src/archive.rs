@@ -61,7 +61,7 @@ const ASKS: Duration = Duration::from_secs(10);
 /// An older agent does not tell when it has asked its server, but it has within this.
 const ASKED: SignedDuration = SignedDuration::from_secs(3);
 
-/// What `regent archive` is told.
+// What `regent archive` is told.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]

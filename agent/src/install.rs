@@ -9,7 +9,7 @@ use anyhow::Context;
 
 use crate::{exchange, folder};
 
-/// Whose the agent's folder becomes.
+// Whose the agent's folder becomes.
 #[derive(Clone, Copy, clap::Args)]
 pub(crate) struct Handover {
     /// The agent has a user of its own: it finds open what this one has made.

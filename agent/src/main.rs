@@ -49,7 +49,9 @@ struct Cli {
     command: Command,
 }
 
+// Deferred: what the arguments of all commands take would stay with a supervisor for its whole life.
 #[derive(Subcommand)]
+#[command(defer = true)]
 enum Command {
     /// Run the agent; the supervisor runs beside it.
     Agent(AgentArgs),
@@ -354,4 +356,18 @@ fn parse_member(text: &str) -> Result<(u64, String), String> {
     let wrong = || format!("'{text}' is no ID=NAME, for example 1=m1");
     let (id, name) = text.split_once('=').ok_or_else(wrong)?;
     Ok((id.parse().map_err(|_| wrong())?, name.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    #[test]
+    fn no_comment_on_its_arguments_takes_the_place_of_a_commands_help() {
+        let (listed, mut built) = (super::Cli::command(), super::Cli::command());
+        built.build();
+        for (listed, built) in listed.get_subcommands().zip(built.get_subcommands()) {
+            assert_eq!(built.get_about(), listed.get_about());
+        }
+    }
 }

@@ -15,7 +15,7 @@ use crate::source::Source;
 /// Longer than the command takes.
 const LIVES: Duration = Duration::from_secs(24 * 3600);
 
-/// What `regent move-in` is told.
+// What `regent move-in` is told.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]

@@ -47,7 +47,7 @@ pub(crate) use volume::{Args as VolumeArgs, run as run_volume};
 /// In the data directory: the identity of the cluster whose data they are.
 const OWNER: &str = ".regent-cluster";
 
-/// What `regent restore` is told.
+// What `regent restore` is told.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -85,7 +85,7 @@ pub(crate) struct Args {
     store: StoreArgs,
 }
 
-/// What `regent backup` is told.
+// What `regent backup` is told.
 #[derive(clap::Args)]
 pub(crate) struct BackupArgs {
     #[command(flatten)]

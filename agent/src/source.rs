@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use crate::config::Config;
 use crate::kubernetes;
 
-/// As the command line says it.
+// As the command line says it.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Source {
     /// The settings file of this member; for a restore, of one of the first members.

@@ -31,7 +31,7 @@ use work::Work;
 pub(crate) use programs::{is_carried, see_served};
 pub(crate) use running::{forget, rehearsal, running};
 
-/// What `regent upgrade` is told.
+// What `regent upgrade` is told.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The settings file of this member.

@@ -52,7 +52,7 @@ const STARTS: usize = 8;
 /// A copy may hold what was committed so long after its last mark: [`marks::judge`] allows for a busy disk.
 const MARKED: SignedDuration = SignedDuration::from_secs(15);
 
-/// What `regent volume` is told.
+// What `regent volume` is told.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
