@@ -264,11 +264,12 @@ impl Postgres {
         run_tool(host, "run pg_basebackup", Tool::PgBasebackup, args, env, secrets, WATCHED).await.map(drop)
     }
 
-    /// For the tools that read from another server.
+    /// For the tools that read from another server. It gives them longer than clients to take what it sends: their disk may stall.
     pub(super) fn donor_conninfo(&self, donor: &Donor, account: &str) -> String {
         format!(
             "host='{}' port={} user={account} {} gssencmode=disable connect_timeout=5 keepalives=1 \
-             keepalives_idle=5 keepalives_interval=2 keepalives_count=3 tcp_user_timeout=10000 options='-c idle_session_timeout=0'",
+             keepalives_idle=5 keepalives_interval=2 keepalives_count=3 tcp_user_timeout=10000 \
+             options='-c idle_session_timeout=0 -c tcp_user_timeout=60s'",
             donor.host.replace('\\', "\\\\").replace('\'', "\\'"),
             donor.port,
             tls::words(&self.config, self.major(), Some(donor.member), &self.config.run_dir.join(DONOR_CA)),
