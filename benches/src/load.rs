@@ -42,8 +42,8 @@ pub(crate) struct LoadOptions {
     /// mysql, mariadb or postgres.
     #[arg(long, env = "ENGINE", default_value = "mysql")]
     engine: EngineKind,
-    /// What the clients do.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Work::Writes, Work::Reads, Work::Mixed])]
+    /// What the clients do, in this order. Reads come first: the proxies write to Regent's tables, too, which grow more than the plain ones.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Work::Reads, Work::Writes, Work::Mixed])]
     work: Vec<Work>,
     /// How many clients at once.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 8, 64], value_parser = clap::value_parser!(u32).range(1..=2000))]

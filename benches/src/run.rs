@@ -63,7 +63,7 @@ async fn clusters(options: &Options, figures: &mut Figures) -> Result<()> {
 fn shape(options: &Options, durability: Durability) -> Shape {
     let Options { engine, profile, clients, keep, .. } = *options;
     let at_work = std::time::Duration::from_secs(regent_chaos::suite::AT_WORK);
-    Shape { engine, profile, durability, namespaces: false, power: false, clients, at_work, max_backlog_ms: 0, keep }
+    Shape { engine, profile, durability, namespaces: false, power: false, clients, at_work, rate: 0, max_backlog_ms: 0, keep }
 }
 
 /// All faults by turns. A fault that fails is in the report; the cluster is given up then.

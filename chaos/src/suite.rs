@@ -67,6 +67,9 @@ pub struct Options {
     /// For so many seconds before each fault.
     #[arg(long, value_name = "SECONDS", default_value_t = AT_WORK)]
     pub at_work: u64,
+    /// All of them together write no more rows in a second than this; 0: as many as the primary takes.
+    #[arg(long, value_name = "ROWS", default_value_t = 0)]
+    pub rate: u32,
     /// The cluster's setting of this name (MySQL, MariaDB).
     #[arg(long, default_value_t = 0)]
     pub max_backlog_ms: u64,
@@ -272,6 +275,7 @@ mod tests {
             profile: Profile::Default,
             clients: 0,
             at_work: 0,
+            rate: 0,
             max_backlog_ms: 0,
             repeat,
             report: None,

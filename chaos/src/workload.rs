@@ -87,6 +87,12 @@ impl Load {
         Self { writers, first: CLIENTS, ..Self::saturated() }
     }
 
+    /// The same with so many `rows` in a second, of all writers together; 0 changes nothing.
+    #[must_use]
+    pub fn at_most(self, rows: u32) -> Self {
+        Self { spacing: Duration::from_secs(self.writers.into()).checked_div(rows).unwrap_or(self.spacing), ..self }
+    }
+
     /// The same beside so many `clients`, whose logins and commits its own stand in line with: whoever gave up sooner would come again, and
     /// make the line longer.
     #[must_use]

@@ -149,7 +149,7 @@ impl Servers {
     }
 
     /// A connection with all rights.
-    pub(super) async fn session(&self, index: usize) -> Result<Session> {
+    pub(crate) async fn session(&self, index: usize) -> Result<Session> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.servers[index].port));
         let database = self.database();
         let targets = Targets {
@@ -165,7 +165,8 @@ impl Servers {
 
     fn inside(&self, dir: &Path, args: &[String]) -> Command {
         let mut command = Command::new("unshare");
-        command.envs([self.scratch.mark()]);
+        // With a home that it cannot read, libpq does without TLS in silence.
+        command.envs([self.scratch.mark()]).env("HOME", "/regent");
         command.args(["--mount", "--propagation", "private", "--pid", "--fork", "--kill-child", "--ipc"]);
         command.args(["sh", "-c", ENTER, "enter"]).arg(&self.root).arg(dir).args(args);
         command

@@ -37,6 +37,8 @@ pub(super) struct Ratio {
     pub(super) min: f64,
     pub(super) max: f64,
     pub(super) pairs: usize,
+    /// The median of endless pairs lies between these, 95 times in 100; six pairs are the fewest that tell.
+    pub(super) confidence: Option<(f64, f64)>,
 }
 
 /// All runs of one kind.
@@ -98,15 +100,31 @@ impl Ratio {
         let mut ratios: Vec<f64> = pairs.filter(|(_, base)| *base > 0.0).map(|(one, base)| one / base).collect();
         ratios.sort_unstable_by(f64::total_cmp);
         let (min, max) = (ratios.first().copied().unwrap_or_default(), ratios.last().copied().unwrap_or_default());
-        Self { median: median(&ratios), min, max, pairs: ratios.len() }
+        Self { median: median(&ratios), min, max, pairs: ratios.len(), confidence: confidence(&ratios) }
     }
 
     fn words(self) -> String {
         if self.pairs == 0 {
             return "-".to_owned();
         }
-        format!("{:.2} ({:.2} to {:.2})", self.median, self.min, self.max)
+        let (low, high) = self.confidence.unwrap_or((self.min, self.max));
+        format!("{:.2} ({low:.2} to {high:.2})", self.median)
     }
+}
+
+/// Each of the `sorted` numbers lies below the true median as a coin falls, however they are distributed.
+fn confidence(sorted: &[f64]) -> Option<(f64, f64)> {
+    let mut exactly = 0.5_f64.powf(sorted.len() as f64);
+    let (mut at_most, mut between) = (0.0, None);
+    for (below, (low, high)) in sorted.iter().zip(sorted.iter().rev()).enumerate() {
+        at_most += exactly;
+        if at_most > 0.025 {
+            break;
+        }
+        between = Some((*low, *high));
+        exactly *= (sorted.len() - below) as f64 / (below + 1) as f64;
+    }
+    between
 }
 
 /// Of sorted numbers; 0 of none.
@@ -210,7 +228,7 @@ impl Figures {
         let alike = if self.alike { " · plain servers replicate as Regent's" } else { "" };
         let missing = if self.missing.is_empty() { String::new() } else { format!("\nNot all was measured: {}", self.missing) };
         format!(
-            "{table}\nTransactions a second and their ratios, medians of the pairs (least to largest); applied: until both replicas had; µs: processor time of the proxy a \
+            "{table}\nTransactions a second and their ratios, medians of the pairs (95 % confidence; least to largest of up to eight); applied: until both replicas had; µs: processor time of the proxy a \
              transaction.\n{server} · runs of {} s{turns} · {disks}{after}{alike} · {cores} x {cpu}, Linux {kernel}, load {load_before} before · {build} \
              build{missing}",
             self.seconds
@@ -238,9 +256,18 @@ mod tests {
     fn a_ratio_is_the_median_of_pairs_and_not_the_ratio_of_medians() {
         // The machine becomes four times as fast between the pairs.
         let ratio = Ratio::of([(90.0, 100.0), (380.0, 400.0), (99.0, 100.0)].into_iter());
-        assert_eq!(ratio, Ratio { median: 0.95, min: 0.9, max: 0.99, pairs: 3 });
+        assert_eq!(ratio, Ratio { median: 0.95, min: 0.9, max: 0.99, pairs: 3, confidence: None });
         assert_eq!(Ratio::of([(1.0, 2.0), (2.0, 2.0)].into_iter()).median, 0.75);
         assert_eq!(Ratio::of([(1.0, 0.0)].into_iter()), Ratio::default());
+    }
+
+    #[test]
+    fn the_confidence_of_a_median_has_the_ranks_of_the_sign_test() {
+        let ranks = |pairs: u32| confidence(&(1..=pairs).map(f64::from).collect::<Vec<_>>());
+        assert_eq!(
+            [5, 6, 9, 20, 100].map(ranks),
+            [None, Some((1.0, 6.0)), Some((2.0, 8.0)), Some((6.0, 15.0)), Some((40.0, 61.0))]
+        );
     }
 
     #[test]

@@ -123,6 +123,11 @@ impl Stage {
         let mut setup = Setup { volume_mib: volume, ..plain_setup(&cluster, options)? };
         setup.arguments.push(format!("--max-connections={places}"));
         let plain = Servers::prepare(engine, setup).await.context("start plain replication")?;
+        if options.alike && engine == EngineKind::Postgres {
+            let sql = "SELECT count(*) FROM pg_stat_replication JOIN pg_stat_ssl USING (pid) WHERE ssl AND state <> 'backup'";
+            let protected = plain.session(0).await?.number(sql, OPEN).await?;
+            ensure!(protected == 2, "{protected} of the 2 plain replicas come by TLS: they are not alike");
+        }
         let balancer = Balancer::start(&cluster)?;
         Ok(Self { engine, balancer, cluster, plain })
     }

@@ -48,6 +48,8 @@ pub struct Shape {
     pub clients: u32,
     /// For so long before the fault.
     pub at_work: Duration,
+    /// Their rows in a second, at most; 0 for no limit.
+    pub rate: u32,
     /// See [`regent_core::Settings::max_backlog_ms`].
     pub max_backlog_ms: u64,
     /// Whether logs and data are kept.
@@ -89,6 +91,7 @@ impl Shape {
             power: fault.power,
             clients: options.clients,
             at_work: Duration::from_secs(options.at_work),
+            rate: options.rate,
             max_backlog_ms: options.max_backlog_ms,
             keep: options.keep,
         }
@@ -201,7 +204,7 @@ impl Stage {
             round.warm_up().await?;
             if self.shape.clients > 0 {
                 came_ns = Some(self.record.now_ns());
-                round.load(Load::clients(self.shape.clients).among(self.shape.clients))?;
+                round.load(Load::clients(self.shape.clients).at_most(self.shape.rate).among(self.shape.clients))?;
                 sleep(self.shape.at_work).await;
                 round.at = Instant::now();
             }

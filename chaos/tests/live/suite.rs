@@ -30,6 +30,7 @@ pub(crate) fn suite(engine: EngineKind) {
         half: half(engine, seed),
         clients: 0,
         at_work: 0,
+        rate: 0,
         max_backlog_ms: 0,
         seed,
         profile: Profile::Default,
