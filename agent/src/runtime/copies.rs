@@ -92,22 +92,18 @@ pub(crate) async fn donate(
 ) -> Result<mpsc::Receiver<io::Result<Bytes>>, String> {
     let fifo = fifo_path(&shared.run_dir, "donate");
     let Some(job) = engine.donation(&fifo) else { return Err("this engine's servers serve copies themselves".to_owned()) };
+    // The supervisor runs one job at a time: who comes second is told so at once instead of waiting for a stream.
+    let giving = Giving::begin(&shared, &fifo).ok_or("another copy is being given: ask again later")?;
     // A tool that meets a server which is still starting may wait for it, and hold the receiver of the copy up meanwhile.
     if let Err(error) = engine.status(ANSWERS).await {
         return Err(format!("the server does not answer, ask again later: {error}"));
     }
-    // The supervisor runs one job at a time: who comes second is told so at once instead of waiting for a stream.
-    if shared.donating.swap(true, Ordering::Relaxed) {
-        return Err("another copy is being given: ask again later".to_owned());
-    }
     if let Err(error) = make_fifo(&fifo) {
-        shared.donating.store(false, Ordering::Relaxed);
         return Err(format!("cannot make {}: {error}", fifo.display()));
     }
-    let (sender, chunks) = mpsc::channel(8);
+    // Pipe and socket even the flow out; what stood in line here would stay with the agent for good.
+    let (sender, chunks) = mpsc::channel(1);
     if let Err(error) = engine.donates(true, PREPARES).await {
-        shared.donating.store(false, Ordering::Relaxed);
-        let _gone = std::fs::remove_file(&fifo);
         return Err(format!("the server gives no copy now, ask again later: {error}"));
     }
     tracing::info!(%to, "Giving a copy");
@@ -129,10 +125,31 @@ pub(crate) async fn donate(
             tracing::warn!(failure, "The copy failed");
             let _gone = sender.send(Err(io::Error::other(failure))).await;
         }
-        shared.donating.store(false, Ordering::Relaxed);
-        let _gone = std::fs::remove_file(&fifo);
+        drop(giving);
     });
     Ok(chunks)
+}
+
+/// The one copy that is given at a time. It also ends when the receiver hangs up before its answer, which drops the request half-way.
+struct Giving {
+    shared: Arc<Shared>,
+    fifo: PathBuf,
+}
+
+// === impl Giving ===
+
+impl Giving {
+    fn begin(shared: &Arc<Shared>, fifo: &Path) -> Option<Self> {
+        let was_free = !shared.donating.swap(true, Ordering::Relaxed);
+        was_free.then(|| Self { shared: Arc::clone(shared), fifo: fifo.to_owned() })
+    }
+}
+
+impl Drop for Giving {
+    fn drop(&mut self) {
+        self.shared.donating.store(false, Ordering::Relaxed);
+        let _gone = std::fs::remove_file(&self.fifo);
+    }
 }
 
 async fn read_fifo(fifo: &Path, sender: mpsc::Sender<io::Result<Bytes>>) -> io::Result<()> {

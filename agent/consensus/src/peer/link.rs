@@ -29,6 +29,9 @@ const PARALLEL: usize = 16;
 /// Connections kept for the next exchange.
 const IDLE_MAX: usize = 2;
 
+/// Bytes of a long body that are read at once.
+const STREAM_BUFFER: usize = 64 << 10;
+
 type Stream = Box<TlsStream<TcpStream>>;
 
 /// The connections of one class to one peer.
@@ -106,7 +109,8 @@ impl Link {
         let unreachable = |reason| CallError::Unreachable { to: self.to, reason };
         let exchange = async {
             let stream = TokioIo::new(self.dial().await.map_err(unreachable)?);
-            let (mut connection, http) = http1::handshake(stream).await.map_err(|error| unreachable(error.to_string()))?;
+            let begun = http1::Builder::new().max_buf_size(STREAM_BUFFER).handshake(stream).await;
+            let (mut connection, http) = begun.map_err(|error| unreachable(error.to_string()))?;
             // Ends with the body, whose reader hears of its errors.
             tokio::spawn(http);
             let request = self.request(Method::GET, path, Bytes::new(), timeout).map_err(unreachable)?;
