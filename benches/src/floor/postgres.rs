@@ -16,13 +16,14 @@ const AGAIN: Duration = Duration::from_millis(30);
 
 /// An empty database in the first server's directory.
 pub(super) fn initialise(servers: &Servers) -> Result<()> {
-    let args = ["-D", "/regent/data", "-U", "floor", "--auth=trust", "--encoding=UTF8", "--locale=C"];
+    let args = ["-D", "/regent/data", "-U", "floor", "--auth=trust", "--encoding=UTF8", "--locale=C.UTF-8"];
     let mut line = vec![tool(&servers.root, "initdb")?];
     line.extend(args.map(str::to_owned));
     line.extend(servers.setup.checksums.then(|| "--data-checksums".to_owned()));
     servers.run(0, &line)?;
     let path = servers.server(0).dir.join("data/pg_hba.conf");
     let rules = fs::read_to_string(&path).context("read pg_hba.conf")? + "\nhost all,replication all 127.0.0.1/32 trust\n";
+    let rules = format!("host all app 127.0.0.1/32 scram-sha-256\n{rules}");
     fs::write(path, rules + "host replication all 127.0.0.1/32 trust\n").context("write pg_hba.conf")
 }
 

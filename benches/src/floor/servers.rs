@@ -144,7 +144,7 @@ impl Servers {
     }
 
     /// The database of the account `floor`, whose password is its name.
-    pub(crate) fn database(&self) -> &'static str {
+    fn database(&self) -> &'static str {
         if self.engine == EngineKind::Postgres { "postgres" } else { "floor" }
     }
 

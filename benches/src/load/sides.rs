@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use regent_chaos::cluster::{Account, Cluster, Part};
 use regent_chaos::workload::{Identity, Session, Targets, server_version};
 use regent_core::{EngineKind, Epoch, MemberId};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::balancer::Balancer;
 use super::marks::Marks;
@@ -74,6 +74,20 @@ pub(super) struct Stage {
     balancer: Balancer,
     cluster: Cluster,
     plain: Servers,
+    plain_account: Account,
+}
+
+/// As the cluster's application has one. PostgreSQL would check none of a superuser's rights, in any statement.
+async fn plain_account(plain: &Servers, engine: EngineKind) -> Result<Account> {
+    let named = |name: &str| Account { user: name.to_owned(), password: name.to_owned(), database: name.to_owned() };
+    if engine != EngineKind::Postgres {
+        return Ok(named("floor"));
+    }
+    let mut session = plain.session(0).await?;
+    for sql in ["CREATE USER app PASSWORD 'app'", "CREATE DATABASE app OWNER app"] {
+        timeout(OPEN, session.execute(sql.to_owned())).await.context(sql)?.context(sql)?;
+    }
+    Ok(named("app"))
 }
 
 /// What the plain servers have of the cluster's: the settings that have nothing to do with replication (memory, logs, what is counted), and
@@ -129,7 +143,8 @@ impl Stage {
             ensure!(protected == 2, "{protected} of the 2 plain replicas come by TLS: they are not alike");
         }
         let balancer = Balancer::start(&cluster)?;
-        Ok(Self { engine, balancer, cluster, plain })
+        let plain_account = plain_account(&plain, engine).await?;
+        Ok(Self { engine, balancer, cluster, plain, plain_account })
     }
 
     /// The four ways, once each leads to a primary; those of a pair are neighbours.
@@ -139,8 +154,7 @@ impl Stage {
         let member = self.cluster.member(primary)?;
         let agent = self.cluster.thaw(primary, Part::Agent)?.pids.first().copied().context("find the primary's agent")?;
         let account = self.cluster.application().clone();
-        let user = || "floor".to_owned();
-        let floor = Account { user: user(), password: user(), database: self.plain.database().to_owned() };
+        let floor = self.plain_account.clone();
         let others = || self.cluster.databases().filter(|other| other.id != primary).map(|other| other.ports.database).collect();
         let replicas = vec![self.plain.port(1), self.plain.port(2)];
         let way = |name, port, proxy| Side {
