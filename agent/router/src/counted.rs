@@ -46,14 +46,7 @@ impl<S: AsFd> Counted<S> {
 
     /// With a `beginning` a client that begins with a header of its own is an error: [`io::ErrorKind::InvalidData`].
     pub(crate) fn to_server(stream: S, written: &IntCounter, stranger: &Arc<Stranger>, beginning: Option<Beginning>) -> Self {
-        Self {
-            stream,
-            written: written.clone(),
-            login: 0,
-            stranger: Some(Arc::clone(stranger)),
-            beginning,
-            unread: Unread::default(),
-        }
+        Self { login: 0, beginning, ..Self::to_client(stream, written, stranger) }
     }
 
     /// The same side, by another kind of stream.

@@ -1,5 +1,7 @@
 //! What idle sessions cost. A process of its own: nothing else takes memory meanwhile.
 
+use std::time::{Duration, Instant};
+
 use prometheus::Registry;
 use regent_core::{Epoch, MemberId};
 use regent_router::{Route, Router, RouterOptions, Token};
@@ -15,7 +17,7 @@ fn resident_kib() -> usize {
 }
 
 #[tokio::test]
-async fn a_session_that_is_idle_holds_no_buffers() {
+async fn idle_sessions_hold_no_buffers_and_share_a_few_threads_which_end_with_the_router() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("listen");
     let address = listener.local_addr().expect("bound").to_string();
     let registry = Registry::new();
@@ -42,4 +44,22 @@ async fn a_session_that_is_idle_holds_no_buffers() {
     let each = (resident_kib() - before) * 1024 / SESSIONS;
     println!("{each} bytes a session, with both of its ends in this process");
     assert!(each < 10_000, "{each} bytes a session");
+    until_lanes(std::thread::available_parallelism().map_or(1, usize::from).min(4)).await;
+    router.shutdown().await;
+    until_lanes(0).await;
+}
+
+/// Until so many threads carry sessions: the kernel learns of a name, and of an end, a moment later.
+async fn until_lanes(wanted: usize) {
+    let until = Instant::now() + Duration::from_secs(10);
+    loop {
+        let threads = std::fs::read_dir("/proc/self/task").expect("the process's threads").flatten();
+        let names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
+        let lanes = names.filter(|name| name.starts_with("router-")).count();
+        if lanes == wanted {
+            return;
+        }
+        assert!(Instant::now() < until, "{lanes} lanes, not {wanted}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }
