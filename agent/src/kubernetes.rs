@@ -20,7 +20,7 @@ use regent_kube::{Access, Pod, Repoint};
 use tokio::time::sleep;
 
 use crate::config::Config;
-use crate::{exchange, folder};
+use crate::{exchange, folder, ports};
 pub(crate) use beside::{
     adopted_held, await_inherited, claims, founds_anew, hand_over, is_first_pod, is_founded, is_member, old_arguments, settings,
     settings_alone, share_inherited, state_dir, tell_people,
@@ -63,6 +63,8 @@ pub(crate) struct Tenure {
 pub(crate) async fn start() -> anyhow::Result<(Config, InPod)> {
     keeper::close();
     let environment = Environment::read(&|name| std::env::var(name).ok())?;
+    // Before the first connection to the API server.
+    ports::keep([environment.port, environment.admin_port]);
     let access = |time| Access::open(Source::InCluster, time).map(Arc::new);
     let in_pod = InPod {
         pod: environment.pod.clone(),

@@ -21,6 +21,7 @@ mod metrics;
 mod move_in;
 mod newcomer;
 mod old_data;
+mod ports;
 mod private;
 mod random;
 mod record_file;

@@ -9,7 +9,6 @@
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader};
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::{Child, ChildStderr, Command, Stdio};
@@ -25,6 +24,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::{Config, Database};
+use crate::ports::Port;
 use crate::runtime::{engine_of, last_words};
 use crate::supervisor_link::{LinkEvent, SupervisorLink};
 
@@ -53,6 +53,7 @@ pub(crate) struct Private {
     /// The number of the server's run.
     run: AtomicU64,
     supervisor: Supervisor,
+    _ports: [Port; 2],
 }
 
 /// The process, and the directory that goes with it.
@@ -93,7 +94,9 @@ impl Private {
         settings.client_rules = None;
         settings.run_dir.clone_from(&run_dir);
         "127.0.0.1".clone_into(&mut settings.listen);
-        [settings.port, settings.admin_port] = free_ports()?;
+        let free = || Port::any().context("no free port on 127.0.0.1");
+        let ports = [free()?, free()?];
+        [settings.port, settings.admin_port] = ports.each_ref().map(|port| port.number);
         let engine = engine_of(config.engine, settings)?;
         let socket = run_dir.join("s");
         let mut command = Command::new(std::env::current_exe()?);
@@ -117,7 +120,7 @@ impl Private {
             }
         });
         supervisor.wait_for(news.clone()).await?;
-        Ok(Self { engine, link, news, run: AtomicU64::new(0), supervisor })
+        Ok(Self { engine, link, news, run: AtomicU64::new(0), supervisor, _ports: ports })
     }
 
     /// The engine of this server.
@@ -328,11 +331,4 @@ fn run_dir(database: &Database, name: &str) -> PathBuf {
     let mut beside = database.run_dir.clone().into_os_string();
     beside.push(format!(".{own}"));
     beside.into()
-}
-
-/// Nobody else gets them in the moment until the server takes them, unless a machine is short of ports.
-fn free_ports() -> anyhow::Result<[u16; 2]> {
-    let open = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("no free port on 127.0.0.1");
-    let (one, other) = (open()?, open()?);
-    Ok([one.local_addr()?.port(), other.local_addr()?.port()])
 }

@@ -280,7 +280,10 @@ impl Drop for Running {
 
 /// A member that founds a cluster alone, without a server program.
 fn alone(api: u16) -> (Member, Running) {
-    let mut member = Member::new();
+    run_alone(Member::new(), api)
+}
+
+fn run_alone(mut member: Member, api: u16) -> (Member, Running) {
     member.settings = member
         .settings
         .lines()
@@ -324,6 +327,18 @@ fn a_missing_database_program_shows_in_the_list_while_the_agent_runs() {
     assert!(get(api, "/liveness").starts_with("HTTP/1.1 200"), "the agent itself is well: a restart would not help");
     let made = fs::read_dir(member.path("data/db")).map_or(0, Iterator::count);
     assert_eq!(made, 0, "nothing was made but the directory");
+}
+
+#[test]
+fn the_port_of_a_server_that_does_not_run_is_kept_for_it() {
+    let (mut member, api, admin) = (Member::new(), fixed_port(28_500), fixed_port(28_600));
+    let drawn = member.ports[4].local_addr().expect("bound").port();
+    member.replace(&format!("admin_port: {drawn}"), &format!("admin_port: {admin}"));
+    let (_member, _running) = run_alone(member, api);
+    until("HTTP/1.1 200", || get(api, "/liveness"));
+    let outgoing = tokio::net::TcpSocket::new_v4().expect("a socket");
+    outgoing.bind(([127, 0, 0, 1], admin).into()).expect_err("no connection gets it");
+    TcpListener::bind(("127.0.0.1", admin)).expect("a server gets it");
 }
 
 #[test]

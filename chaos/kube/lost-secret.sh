@@ -41,6 +41,8 @@ case $engine in
   mariadb) program=mariadbd ;;
   postgres) port=25432 program=$(cd "$root" && ls -d usr/lib/postgresql/*/bin/postgres | tail -n 1) program=/$program ;;
 esac
+# A pod has its ports to itself. Here a connection that is older than the agent may have 33062.
+export REGENT_ADMIN_PORT=23307
 address=${server#https://}
 export KUBERNETES_SERVICE_HOST=${address%:*} KUBERNETES_SERVICE_PORT=${address##*:} POD_NAME=db-0 POD_NAMESPACE=$space POD_IP=127.0.0.1 POD_UID=u-1 \
   REGENT_CLUSTER=db REGENT_ENGINE=$engine REGENT_SUBDOMAIN=db REGENT_DB_PORT=$port REGENT_DATA_DIR=$home/data REGENT_RUN_DIR=$home/run \

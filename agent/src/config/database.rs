@@ -147,6 +147,11 @@ impl OtherConfig {
 // === impl Config ===
 
 impl Config {
+    /// The server's port and admin port; 0 where there is none.
+    pub(crate) fn server_ports(&self) -> [u16; 2] {
+        self.database.as_ref().map_or([0, 0], |database| [database.port, database.admin_port])
+    }
+
     /// Adds what stands in the file of server settings.
     pub(crate) fn take_server_settings(&mut self) -> Result<(), String> {
         let Some(database) = &mut self.database else { return Ok(()) };

@@ -28,8 +28,8 @@ struct Listener {
     departure: Option<Arc<Departure>>,
     /// From the request to stop until the member leaves.
     delay: Duration,
-    /// The server's, in words.
-    ports: String,
+    /// The server's.
+    ports: [u16; 2],
 }
 
 /// Keeps the link to the supervisor, and turns its events into inputs.
@@ -58,10 +58,7 @@ pub(super) fn connect(
         engine,
         departure,
         delay: Duration::from_millis(config.hand_over_delay_ms),
-        ports: match config.database.as_ref().map_or((0, 0), |database| (database.port, database.admin_port)) {
-            (port, 0) => format!("port {port}"),
-            (port, admin) => format!("port {port} or {admin}"),
-        },
+        ports: config.server_ports(),
     };
     tokio::spawn(async move {
         while let Some(event) = events.recv().await {
@@ -75,6 +72,8 @@ pub(super) fn connect(
 
 impl Listener {
     async fn hear(&self, event: LinkEvent) {
+        // A server that ran before this agent may have given them up.
+        crate::ports::keep(self.ports);
         match event {
             LinkEvent::Connected(hello) => greet(&self.shared, hello).await,
             LinkEvent::Lost => self.tell(Input::SupervisorDown).await,
@@ -104,7 +103,11 @@ impl Listener {
             _ if let Some(verdict) = verdict.filter(|verdict| verdict.refuses(false)) => verdict.message,
             _ if exited.by_switch => "the lease was over: killed by the supervisor".to_owned(),
             (Some(code), _) => {
-                format!("the server exited with {code}: {}", last_words::of(&exited.tail, starting, &self.ports))
+                let ports = match self.ports {
+                    [port, 0] => format!("port {port}"),
+                    [port, admin] => format!("port {port} or {admin}"),
+                };
+                format!("the server exited with {code}: {}", last_words::of(&exited.tail, starting, &ports))
             }
             (_, Some(signal)) => format!("the server was ended by signal {signal}"),
             _ => "the server ended".to_owned(),

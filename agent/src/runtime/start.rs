@@ -49,6 +49,7 @@ const HELD_MAX: usize = 5_000;
 /// Runs an agent until it is asked to stop; what clients send is served on `traffic`.
 pub(crate) async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffic: &Handle) -> anyhow::Result<()> {
     let config = Arc::new(config);
+    crate::ports::keep(config.server_ports());
     super::beat::agree(&config.cluster);
     std::fs::create_dir_all(&config.directory).with_context(|| format!("cannot make {}", config.directory.display()))?;
     reserve::open(&config.directory);
