@@ -46,6 +46,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     async fn handle(&self, from: MemberId, request: PeerRequest) -> PeerReply;
 
     /// Starts to give a copy of the data directory to `from`, in chunks of any size. The channel's bound bounds the memory.
+    /// It is never dropped half-way, so it needs a deadline of its own; a receiver that has hung up shows as a closed channel.
     ///
     /// # Errors
     ///

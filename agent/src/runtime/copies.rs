@@ -130,7 +130,7 @@ pub(crate) async fn donate(
     Ok(chunks)
 }
 
-/// The one copy that is given at a time. It also ends when the receiver hangs up before its answer, which drops the request half-way.
+/// The one copy that is given at a time.
 struct Giving {
     shared: Arc<Shared>,
     fifo: PathBuf,

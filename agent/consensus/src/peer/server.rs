@@ -326,7 +326,11 @@ impl Server {
         // A receiver whose disk stalls closes its window; that is no reason to give it up soon.
         let patient = socket::give_up_after(&caller.socket, CLOSED_MAX);
         patient.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-        let chunks = self.handler.donate(caller.member).await.map_err(|reason| (StatusCode::CONFLICT, reason))?;
+        // A task of its own: this request is dropped when the receiver hangs up.
+        let (handler, to) = (Arc::clone(&self.handler), caller.member);
+        let begun = tokio::spawn(async move { (handler.donate(to).await, slot) }).await;
+        let (chunks, slot) = begun.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+        let chunks = chunks.map_err(|reason| (StatusCode::CONFLICT, reason))?;
         let frames = stream::unfold(Some((chunks, slot)), |state| async {
             let (mut chunks, slot) = state?;
             match next_chunk(&mut chunks).await {

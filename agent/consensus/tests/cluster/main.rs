@@ -4,6 +4,7 @@
 
 mod alone;
 mod figures;
+mod hang_up;
 mod harness;
 mod keys;
 mod leadership;
