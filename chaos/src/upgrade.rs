@@ -147,7 +147,7 @@ impl Upgrade {
         let primary = self.cluster.view().await?.primary.context("a healthy cluster has a primary")?;
         let took = wired::closes(&self.cluster, primary).await?;
         println!("members are let in by TLS only   after {:.1} s", took.as_secs_f64());
-        self.back(primary).await
+        self.back(primary, view.members.iter().any(|member| member.server_tls.is_some())).await
     }
 
     /// Replicas first, the primary last.
@@ -158,10 +158,10 @@ impl Upgrade {
     }
 
     /// The older agents again, which may know nothing of TLS between servers: nobody is shut out, now or by the next primary.
-    async fn back(&mut self, primary: MemberId) -> Result<()> {
+    async fn back(&mut self, primary: MemberId, know_tls: bool) -> Result<()> {
         let older = self.older.clone();
         for id in self.order(primary) {
-            if id == primary {
+            if id == primary && !know_tls {
                 let took = wired::opens(&self.cluster, primary).await?;
                 println!("members are let in without TLS   after {:.1} s", took.as_secs_f64());
             }
