@@ -11,9 +11,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use regent_api::{ActError, Action, Api, ApiOptions, Backend, Metrics, ServerFacts};
-use regent_consensus::{CallError, ProposeError};
+use regent_consensus::ProposeError;
 use regent_core::backup::{BackupStatus, RestoreStatus};
-use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::settings::Acknowledge;
 use regent_core::state::{Applied, Command};
 use regent_core::view::{ClusterView, MemberView, SiteView};
@@ -99,22 +98,11 @@ impl AgentBackend {
 
     /// The leader's view. Most of it is the history, which this member has itself unless it is behind.
     async fn cluster_of(&self, leader: MemberId) -> Option<ClusterView> {
-        let consensus = self.shared.consensus();
-        match consensus.call(leader, PeerRequest::PresentStatus, ASK).await {
-            Ok(PeerReply::Cluster(told)) => {
-                let state = Arc::clone(&consensus.state().borrow().state);
-                if let Some(history) = state.history_ending(told.history) {
-                    return Some(ClusterView { history, ..*told });
-                }
-            }
-            // An older agent.
-            Err(CallError::Refused { .. }) => {}
-            _ => return None,
-        }
-        match consensus.call(leader, PeerRequest::ClusterStatus, ASK).await {
-            Ok(PeerReply::Cluster(told)) => Some(*told),
-            _ => None,
-        }
+        let with_history = |told: ClusterView| {
+            let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+            Some(ClusterView { history: state.history_ending(told.history)?, ..told })
+        };
+        self.shared.picture_of(leader, ASK, with_history).await
     }
 
     fn shot(&self) -> Arc<(MemberView, ClusterView)> {

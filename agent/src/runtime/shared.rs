@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, RwLock};
+use std::time::Duration;
 
-use regent_consensus::Consensus;
+use regent_consensus::{CallError, Consensus};
 use regent_core::MemberId;
 use regent_core::line::Line;
 use regent_core::member::Aid;
+use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::view::{ClusterView, MemberView, VolumeView};
 use regent_engine::Host;
 use tokio::sync::{Notify, mpsc, watch};
@@ -106,6 +108,28 @@ impl Shared {
     pub(crate) async fn send(&self, event: Event) {
         // The receiver is dropped only when the agent ends.
         let _ended = self.events.send(event).await;
+    }
+
+    /// The leader's picture, by two questions at most, of `limit` each. It tells only the end of the history; an older agent, or one whose
+    /// answer `complete` cannot use, is asked for all.
+    pub(crate) async fn picture_of(
+        &self,
+        leader: MemberId,
+        limit: Duration,
+        complete: impl FnOnce(ClusterView) -> Option<ClusterView>,
+    ) -> Option<ClusterView> {
+        let short = match self.consensus().call(leader, PeerRequest::PresentStatus, limit).await {
+            Ok(PeerReply::Cluster(told)) => complete(*told),
+            Err(CallError::Refused { .. }) => None,
+            _ => return None,
+        };
+        if short.is_some() {
+            return short;
+        }
+        match self.consensus().call(leader, PeerRequest::ClusterStatus, limit).await {
+            Ok(PeerReply::Cluster(told)) => Some(*told),
+            _ => None,
+        }
     }
 
     /// A person has this member's data copied anew: whatever the other site has by now is to count.

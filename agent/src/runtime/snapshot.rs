@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use regent_consensus::CallError;
 use regent_core::member::Record;
-use regent_core::message::{PeerReply, PeerRequest, Report, Role, ServerStatus};
+use regent_core::message::{Report, Role, ServerStatus};
 use regent_core::state::Phase;
 use regent_core::view::{ClusterView, MemberView, SyncView};
 use regent_core::{Clocks, ClusterState, MemberId, Position, pace, versions};
@@ -225,14 +224,8 @@ impl Runtime {
         let Some(leader) = self.leadership.borrow().leader.filter(|leader| *leader != self.shared.me) else { return };
         let shared = Arc::clone(&self.shared);
         tokio::spawn(async move {
-            let ask = async |request| shared.consensus().call(leader, request, FETCH * 3).await;
-            let reply = match ask(PeerRequest::PresentStatus).await {
-                // An older agent.
-                Err(CallError::Refused { .. }) => ask(PeerRequest::ClusterStatus).await,
-                reply => reply,
-            };
-            if let Ok(PeerReply::Cluster(view)) = reply {
-                shared.send(Event::LeaderView(view)).await;
+            if let Some(view) = shared.picture_of(leader, FETCH * 3, Some).await {
+                shared.send(Event::LeaderView(Box::new(view))).await;
             }
         });
     }
