@@ -111,7 +111,10 @@ impl Carrier {
 
     fn answer_bell(&mut self) {
         self.drop_the_cut();
-        for mut session in self.arrivals.try_iter().filter(Session::goes_on) {
+        for mut session in self.arrivals.try_iter() {
+            if !session.goes_on() {
+                continue;
+            }
             let first = 2 * self.sessions.vacant_key();
             let watch = |(token, socket): (usize, &mut Polled)| socket.watch(self.poll.registry(), Token(token));
             let watched = (first..).zip(session.sockets()).try_for_each(watch);

@@ -43,6 +43,11 @@ impl Polled {
         self.may_have_bytes |= event.is_readable() || self.has_end;
     }
 
+    /// The next read asks the kernel, even if no event has announced data yet.
+    pub(crate) fn expect_bytes(&mut self) {
+        self.may_have_bytes = true;
+    }
+
     /// Whether it needs another turn, of which no event will tell.
     pub(crate) fn end_turn(&mut self) -> bool {
         std::mem::take(&mut self.reads) > TURN

@@ -50,6 +50,13 @@ impl<S> Relay<S> {
     }
 }
 
+impl<S: AsyncRead + AsyncWrite + Unpin> Relay<S> {
+    /// Copies from `other` to `one` only.
+    pub(crate) fn poll_back(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.back.poll(context, &mut self.other, &mut self.one)
+    }
+}
+
 impl<S: AsyncRead + AsyncWrite + Unpin> Future for Relay<S> {
     type Output = io::Result<()>;
 

@@ -23,6 +23,8 @@ pub struct Route {
     pub writable: bool,
     /// Its commits wait for a replica that has yet to log in: but for the first few, new read-write connections are held meanwhile.
     pub awaits_replica: bool,
+    /// The primary is not writable because a planned demotion is running. Established sessions stay open.
+    pub demoting: bool,
     /// `host:port` of the servers that may serve the read-only port.
     pub replicas: Vec<String>,
     /// No confirmation of a majority for a lease: refuse new connections on both ports, cut the existing ones.
@@ -39,6 +41,11 @@ impl Route {
         (self.writable && !self.refuse).then_some(address.as_str())
     }
 
+    /// Whether established read-write sessions may continue.
+    pub(crate) fn keeps_sessions(&self) -> bool {
+        self.writable || self.demoting
+    }
+
     /// This route after an announcement of the same or a newer token; `None` if the announcement is older. Replicas stay
     /// within one epoch and are forgotten with it: one of them may be the new primary.
     #[must_use]
@@ -52,6 +59,7 @@ impl Route {
             primary: Some((announce.primary, announce.database_address.clone())),
             writable: announce.writable,
             awaits_replica: announce.awaits_replica,
+            demoting: announce.demoting,
             replicas: if token == self.token { self.replicas.clone() } else { Vec::new() },
             refuse: self.refuse,
         })

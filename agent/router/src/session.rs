@@ -105,9 +105,12 @@ impl Session<Polled> {
     }
 
     /// Whether the route still leads to its server. If not it is counted as cut, and is to be dropped.
-    pub(crate) fn goes_on(&self) -> bool {
+    pub(crate) fn goes_on(&mut self) -> bool {
         let is_cut = self.cut.is_cancelled();
         if is_cut {
+            // The reply to a last commit may still be in the server's socket.
+            self.relay.other.stream.expect_bytes();
+            let _closes_anyway = self.relay.poll_back(&mut Context::from_waker(Waker::noop()));
             self.port.metrics.cut.inc();
         }
         !is_cut

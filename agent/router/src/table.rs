@@ -50,8 +50,10 @@ impl Table {
         }
         let mut cuts = Vec::new();
         // Connections exist only to an address that was writable, or, read-only ones, to the primary as the last resort.
-        let primary_stays =
-            route.token == old.token && route.primary == old.primary && !route.refuse && (route.writable || !old.writable);
+        let primary_stays = route.token == old.token
+            && route.primary == old.primary
+            && !route.refuse
+            && (route.keeps_sessions() || !old.keeps_sessions());
         let primary_cut = if primary_stays {
             self.primary_cut.clone()
         } else {
@@ -94,6 +96,7 @@ mod tests {
             primary: Some((MemberId(primary), format!("10.0.0.{primary}:5432"))),
             writable,
             awaits_replica: false,
+            demoting: false,
             replicas: vec!["10.0.0.9:5432".to_owned()],
             refuse: false,
         }
@@ -119,6 +122,14 @@ mod tests {
     fn becoming_writable_cuts_nobody() {
         let (_, cuts) = at(route(5, 1, false)).after(route(5, 1, true)).expect("taken");
         assert!(cuts.is_empty());
+    }
+
+    #[test]
+    fn a_demotion_holds_new_connections_and_cuts_sessions_only_when_it_succeeds() {
+        let (demoting, cuts) = at(route(5, 1, true)).after(Route { demoting: true, ..route(5, 1, false) }).expect("taken");
+        assert!(cuts.is_empty() && !demoting.admits(false));
+        let cuts = |next| demoting.after(next).expect("taken").1.len();
+        assert_eq!([route(5, 1, true), route(5, 1, false), route(6, 2, false)].map(cuts), [0, 1, 1]);
     }
 
     #[test]

@@ -16,7 +16,7 @@ const STOPS: Duration = Duration::from_secs(10);
 const AWAITS_REPLICA: Duration = Duration::from_millis(500);
 
 /// What is known of the primary.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Routing {
     generation: u64,
     epoch: Epoch,
@@ -25,6 +25,8 @@ pub(crate) struct Routing {
     said: Option<(Clocks, bool)>,
     /// And with that word, that it waits for its first replica.
     awaits_replica: bool,
+    /// And whether a planned demotion is why it takes no writes.
+    demoting: bool,
     /// By the agreed state.
     serving: bool,
     /// When a majority confirmed a leader last.
@@ -37,8 +39,7 @@ pub(crate) struct Routing {
 impl Routing {
     /// Nothing is known yet: clients wait for one lease before they are refused.
     pub(crate) fn new(now: Clocks) -> Self {
-        let (generation, epoch) = (0, Epoch::default());
-        Self { generation, epoch, primary: None, said: None, awaits_replica: false, serving: false, confirmed: now, last: None }
+        Self { confirmed: now, ..Self::default() }
     }
 
     /// The primary's own word: the fastest.
@@ -50,6 +51,7 @@ impl Routing {
         self.primary = Some((announce.primary, announce.database_address.clone()));
         self.said = Some((now, announce.writable));
         self.awaits_replica = announce.awaits_replica;
+        self.demoting = announce.demoting;
     }
 
     /// The agreed state: slower, never lost.
@@ -82,6 +84,11 @@ impl Routing {
             Some((_, true)) => true,
             _ => self.serving,
         }
+    }
+
+    /// See [`Route::demoting`].
+    fn demoting(&self, now: Clocks) -> bool {
+        self.demoting && self.said.is_some_and(|(at, _)| now.at_least_since(at) < STOPS)
     }
 
     /// See [`Route::awaits_replica`].
@@ -129,6 +136,7 @@ impl Runtime {
             // Our own server: what we know ourselves beats everything.
             writable: routing.writable(now) && (!own || self.member.may_write(now)),
             awaits_replica: routing.awaits_replica(now),
+            demoting: routing.demoting(now),
             replicas,
             refuse: routing.is_cut_off(now, state.settings.lease()),
         };
@@ -167,7 +175,15 @@ mod tests {
 
     fn says(writable: bool) -> Announce {
         let database_address = "db1:5432".to_owned();
-        Announce { generation: 1, epoch: Epoch(2), primary: MemberId(1), database_address, writable, awaits_replica: false }
+        Announce {
+            generation: 1,
+            epoch: Epoch(2),
+            primary: MemberId(1),
+            database_address,
+            writable,
+            awaits_replica: false,
+            demoting: false,
+        }
     }
 
     /// In epoch 2 member 1 serves.

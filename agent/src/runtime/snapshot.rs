@@ -53,7 +53,9 @@ impl Runtime {
         view.name.clone_from(&self.config.member.name);
         view.lease_ms = self.member.lease_left_ms(now);
         // What the database itself said last, and only while a lease allows it.
-        view.writable = self.member.may_write(now) && self.member.facts().is_none_or(|facts| facts.writable);
+        let writable = self.member.may_write(now) && self.member.facts().is_none_or(|facts| facts.writable);
+        // A load balancer closes all sessions when `/primary` fails, and a demotion may still be refused.
+        view.writable = writable || self.member.is_demoting();
         view.commit_delay_us = self.member.commit_delay().and_then(|delay| u64::try_from(delay.as_micros()).ok());
         view.says_writable = self.member.says_writable();
         view.held = report.position;

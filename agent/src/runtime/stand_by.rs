@@ -190,6 +190,14 @@ impl StandBy {
     fn word(&self, state: &ClusterState, epoch: Epoch, writable: bool) -> Announce {
         let generation = state.created.as_ref().map_or(0, |created| created.generation);
         let database_address = self.address();
-        Announce { generation, epoch, primary: MemberId::OUTSIDE, database_address, writable, awaits_replica: false }
+        Announce {
+            generation,
+            epoch,
+            primary: MemberId::OUTSIDE,
+            database_address,
+            writable,
+            awaits_replica: false,
+            demoting: false,
+        }
     }
 }

@@ -257,6 +257,7 @@ impl Member {
             database_address: self.config.database_address.clone(),
             writable,
             awaits_replica: writable && self.awaits_replica == Some(epoch),
+            demoting: self.is_demoting(),
         }));
     }
 }

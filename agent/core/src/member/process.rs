@@ -120,7 +120,7 @@ impl Member {
     pub(super) fn exited(&mut self, now: Clocks, reason: &str) {
         // One that was doomed is live no more, and has served all the same.
         let was_live = std::mem::take(&mut self.dying) || self.live_epoch().is_some() || self.serving_since.is_some();
-        let demoting = matches!(self.server, Server::Up(What::Demoting(_)));
+        let demoting = self.is_demoting();
         let killed_for = std::mem::take(&mut self.doomed_for);
         let reason = &if killed_for.is_empty() { reason.to_owned() } else { format!("{killed_for} ({reason})") };
         if self.op.as_ref().is_some_and(|running| running.op == Op::Start) {

@@ -203,6 +203,12 @@ impl Member {
         matches!(self.server, Server::Up(What::Serving(_)))
     }
 
+    /// Whether a planned demotion is running. It may still be refused.
+    #[must_use]
+    pub fn is_demoting(&self) -> bool {
+        matches!(self.server, Server::Up(What::Demoting(_)))
+    }
+
     /// How many members of the sync set receive from this member's server; `None` while it does not serve.
     #[must_use]
     pub fn sync_attached(&self) -> Option<u64> {

@@ -60,4 +60,8 @@ pub struct Announce {
     /// nor heed it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_replica: bool,
+    /// A planned demotion has begun and may still be refused. Routers keep established sessions, so that commits in flight get their
+    /// reply. Older agents close them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub demoting: bool,
 }
