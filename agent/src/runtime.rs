@@ -19,6 +19,7 @@ mod copies;
 mod counts;
 mod crowd;
 pub(crate) mod cut;
+mod drain;
 mod event;
 mod hand_on;
 mod handler;
@@ -244,6 +245,8 @@ impl Runtime {
         self.shared.status_pace.send_if_modified(|before| std::mem::replace(before, pace) != pace);
         let delay = self.member.commit_delay().unwrap_or_default();
         self.shared.commit_delay.send_if_modified(|before| std::mem::replace(before, delay) != delay);
+        let draining = up && self.member.is_draining();
+        self.shared.draining.send_if_modified(|before| std::mem::replace(before, draining) != draining);
         self.shared.shut_out.store(self.member.shut_out(now), Ordering::Relaxed);
         self.shared.wrote_last.store(self.member.record().wrote_last, Ordering::Relaxed);
         self.shared.aid.send_replace(self.member.aid());

@@ -83,12 +83,15 @@ impl Check {
             }
         }
         let primary = is_primary(member, cluster);
-        let replica = is_replica(member) && lag.is_none_or(|lag| lag.allows(member));
+        let replicates = is_replica(member) && lag.is_none_or(|lag| lag.allows(member));
+        let replica = replicates && !member.draining;
         let in_sync = member.in_sync_set && cluster.sync.mode == SyncMode::Sync;
         Ok(match self {
             Self::Primary => primary,
             Self::Replica => replica,
-            Self::ReadOnly | Self::Readiness => primary || replica,
+            Self::ReadOnly => primary || replica,
+            // A draining member acknowledges commits, and its router works.
+            Self::Readiness => primary || replicates,
             Self::Sync => replica && in_sync,
             Self::Async => replica && !in_sync,
             Self::ReadOnlySync => primary || (replica && in_sync),

@@ -12,6 +12,7 @@
 //! acknowledgement must never hold up a fence.
 
 mod advance;
+mod drain;
 mod events;
 mod following;
 mod goal;
@@ -92,6 +93,8 @@ pub struct Member {
     /// Others are about to replace the primary, while the server starts.
     pub(crate) deserted: bool,
     pub(crate) admit_not_before: Option<Clocks>,
+    /// When the running drain period started.
+    drain_since: Option<Clocks>,
     pub(crate) started_at: Option<Clocks>,
     pub(crate) appointed_at: Option<Clocks>,
     /// See [`Op::Promote`].
@@ -154,6 +157,8 @@ pub struct MemberConfig {
     pub database_address: String,
     /// The machine's boot: another number after each. 0: not known, and then its server syncs before it acknowledges.
     pub boot: u64,
+    /// How long a former primary keeps no client session: see [`Member::is_draining`].
+    pub drain: Duration,
 }
 
 /// The operation that runs.
@@ -200,6 +205,7 @@ impl Member {
             waits: false,
             deserted: false,
             admit_not_before: None,
+            drain_since: None,
             started_at: None,
             appointed_at: None,
             timeline: None,

@@ -50,7 +50,7 @@ impl Member {
         }
         match (&self.server, &self.goal) {
             _ if self.config.witness => true,
-            (Server::Up(What::Following { .. }), Goal::Follow { .. }) => self.follow_failures == 0,
+            (Server::Up(What::Following { .. }), Goal::Follow { .. }) => self.follow_failures == 0 && !self.is_draining(),
             (Server::Up(What::Serving(epoch)), Goal::Serve { .. }) => {
                 let synchronous = self.state.sync.mode != SyncMode::Degraded;
                 let leased = self.holder.left(*epoch, now) > self.state.settings.lease() / 2;

@@ -152,6 +152,9 @@ pub struct MemberView {
     /// Whether its database says that it is writable, with or without a right to it.
     #[serde(default)]
     pub says_writable: bool,
+    /// It was primary a moment ago, and keeps no client session yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub draining: bool,
     /// Whether it is in the sync set.
     pub in_sync_set: bool,
     /// Whether this agent's Raft is leader.

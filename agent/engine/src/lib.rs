@@ -20,6 +20,7 @@ mod kept_log;
 pub mod mariadb;
 mod my_alone;
 mod my_brake;
+mod my_clients;
 mod my_counts;
 mod my_dump;
 mod my_events;
@@ -374,7 +375,8 @@ pub trait Engine: Send + Sync {
     /// The outcome is unknown unless [`Fault::is_refusal`]: the caller kills the server.
     async fn promote(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError>;
 
-    /// First half of a switchover on the primary: stops new writes, waits until none is in flight, keeps replicas attached.
+    /// First half of a switchover on the primary: stops new writes, lets commits in flight reply, closes client sessions and
+    /// refuses new ones. Replicas stay attached.
     /// Says whether the server must be stopped to make the position final (PostgreSQL: stop it with [`Engine::stop_mode`],
     /// then [`Engine::stopped_position`]), or is fenced now, with its final position.
     ///
@@ -394,6 +396,12 @@ pub trait Engine: Send + Sync {
     /// # Errors
     /// The server did not take it.
     async fn admit_clients(&self, open: bool, deadline: Duration) -> Result<(), EngineError>;
+
+    /// Closes the TCP sessions of clients on a read-only server, including those of privileged accounts. Does nothing on a writable one.
+    ///
+    /// # Errors
+    /// As [`Engine::status`]; to be repeated.
+    async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError>;
 
     // === the sync set, on the serving primary ===
 

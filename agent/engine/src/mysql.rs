@@ -58,7 +58,7 @@ use crate::my_session::{Call, Kept, Lease, Target};
 use crate::renewal::{self, Renewal};
 use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream};
 use crate::wire::{self, Shown, Wire};
-use crate::{Engine, READ_LOG, my_brake, my_events, my_homes, my_kept_log, my_lock, my_places, my_tls, types};
+use crate::{Engine, READ_LOG, my_brake, my_clients, my_events, my_homes, my_kept_log, my_lock, my_places, my_tls, types};
 
 /// For starting the applier after a restart.
 const BEGIN_TO_APPLY: Duration = Duration::from_secs(10);
@@ -316,6 +316,10 @@ impl Engine for Mysql {
             self.logins.make();
         }
         Ok(())
+    }
+
+    async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
+        my_clients::close_remote(EngineKind::Mysql, &self.control, deadline).await
     }
 
     async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {

@@ -29,6 +29,7 @@ mod copy_slot;
 mod copy_watch;
 mod counts;
 mod directory;
+mod drain;
 mod examine;
 mod hba;
 mod initdb;
@@ -395,11 +396,14 @@ impl Engine for Postgres {
         self.promote_now(rule, Call::new("promote", deadline)).await
     }
 
-    /// Changes nothing: existing sessions cannot be kept from writing. Call [`Engine::prepare_stop`] before.
+    /// Only the shutdown fences: sessions cannot be made read-only. Call [`Engine::prepare_stop`] before.
     async fn demote(&self, deadline: Duration) -> Result<Demoted, EngineError> {
         self.dismiss_readers(deadline).await;
         // The history of this timeline is needed once the server is stopped, and cannot be read then.
         self.status_now(Call::new("demote", deadline)).await?;
+        if let Err(error) = self.drain_clients().await {
+            tracing::warn!(%error, "The shutdown terminates the remaining client sessions");
+        }
         Ok(Demoted::StopIt)
     }
 
@@ -411,6 +415,10 @@ impl Engine for Postgres {
 
     async fn admit_clients(&self, open: bool, deadline: Duration) -> Result<(), EngineError> {
         self.admit_now(open, Call::new("admit clients", deadline)).await
+    }
+
+    async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.close_remote_clients(Call::new("close client sessions", deadline)).await
     }
 
     fn note_room(&self, free_bytes: u64) {

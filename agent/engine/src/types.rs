@@ -113,7 +113,7 @@ pub struct Attached {
 pub enum Demoted {
     /// Fenced in place; this is final.
     Fenced(Position),
-    /// The server must be stopped now; nothing was changed yet but what makes that fast.
+    /// The server must be stopped now. It refuses new clients, but is still writable.
     StopIt,
 }
 

@@ -120,7 +120,7 @@ impl AgentBackend {
         if cluster.primary == Some(member) {
             return Err(ActError::Conflict(format!("{member} is the primary: switch over first")));
         }
-        if !force && view.why_not.is_empty() {
+        if !force && (view.why_not.is_empty() || view.draining) {
             return Err(ActError::Conflict(format!("{member} looks healthy: say force to copy it anew all the same")));
         }
         if member == self.shared.me {

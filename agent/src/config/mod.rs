@@ -74,6 +74,9 @@ pub(crate) struct Config {
     /// How long the router holds a new connection while the primary changes, ms.
     #[serde(default = "default_hold")]
     pub(crate) router_hold_ms: u64,
+    /// How long a former primary keeps no client session, ms.
+    #[serde(default = "default_drain")]
+    pub(crate) drain_ms: u64,
     /// Whether the router tells servers that take it from where a client comes, and lets no client say so (MariaDB).
     #[serde(default)]
     pub(crate) tell_client_addresses: bool,
@@ -208,6 +211,11 @@ pub(crate) enum ConfigError {
 
 fn default_hold() -> u64 {
     10_000
+}
+
+/// kube-proxy needs a second, and a load balancer a few failed checks.
+pub(crate) fn default_drain() -> u64 {
+    4_000
 }
 
 /// So little that nobody notices it.

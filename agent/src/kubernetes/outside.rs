@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use regent_core::member::Member;
 use regent_core::message::Role;
-use regent_core::{Clocks, ClusterState};
+use regent_core::{Clocks, ClusterState, Epoch};
 use regent_kube::{KubeMetrics, Published, Publisher, PublisherOptions, Recorder, Standing};
 use tokio::sync::watch;
 
@@ -20,6 +20,7 @@ const SAME: Duration = Duration::from_millis(20);
 /// What the loop tells the outside.
 pub(crate) struct Outside {
     standing: watch::Sender<Standing>,
+    published: watch::Receiver<Option<Published>>,
     recorder: Recorder,
     happenings: Happenings,
     /// The directory with the founding's nonce, until the cluster is there.
@@ -48,7 +49,18 @@ impl Outside {
         };
         let publisher = Publisher::start(options, in_pod.service, &receiver, metrics, recorder.clone());
         tokio::spawn(report(publisher.published(), Arc::clone(shared)));
-        Ok(Self { standing, recorder, happenings: Happenings::new(shared.me), founding: Some(directory.to_owned()) })
+        Ok(Self {
+            standing,
+            published: publisher.published(),
+            recorder,
+            happenings: Happenings::new(shared.me),
+            founding: Some(directory.to_owned()),
+        })
+    }
+
+    /// Whether the primary Service leads to this member in `epoch`.
+    pub(crate) fn has_published(&self, epoch: Epoch) -> bool {
+        self.published.borrow().is_some_and(|published| published.epoch == epoch)
     }
 
     /// What this member may publish now.
@@ -115,8 +127,6 @@ fn is_same(old: Standing, new: Standing) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use regent_core::Epoch;
-
     use super::*;
 
     const NOW: Clocks = Clocks { boot: Duration::from_secs(10), raw: Duration::from_secs(10) };

@@ -75,6 +75,7 @@ impl Prober {
         tokio::spawn(self.clone().counts());
         tokio::spawn(self.clone().crowd());
         tokio::spawn(self.clone().brake());
+        tokio::spawn(self.clone().drain());
         tokio::spawn(self.attached());
     }
 

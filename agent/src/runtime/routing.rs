@@ -1,5 +1,6 @@
 //! Where the router sends clients: to the primary of the newest epoch that this agent knows, by the state or by its own word.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use regent_core::message::{Announce, Role};
@@ -14,6 +15,9 @@ use super::Runtime;
 const STOPS: Duration = Duration::from_secs(10);
 /// Clients leave a new primary to its first replica for no longer: that one may never come, and readers do not need it.
 const AWAITS_REPLICA: Duration = Duration::from_millis(500);
+
+/// A former primary needs a moment after its drain period to admit clients.
+const READMISSION: Duration = Duration::from_secs(1);
 
 /// What is known of the primary.
 #[derive(Debug, Default)]
@@ -31,6 +35,8 @@ pub(crate) struct Routing {
     serving: bool,
     /// When a majority confirmed a leader last.
     confirmed: Clocks,
+    /// When each recent primary was last the target. Readers avoid it during its drain period.
+    recent_primaries: BTreeMap<MemberId, Clocks>,
     last: Option<Route>,
 }
 
@@ -77,6 +83,12 @@ impl Routing {
         }
     }
 
+    /// Notes the present primary, and forgets those whose `drain` period is over.
+    fn note_primary(&mut self, now: Clocks, drain: Duration) {
+        self.recent_primaries.retain(|_, at| now.at_least_since(*at) < drain + READMISSION);
+        self.recent_primaries.extend(self.primary.as_ref().map(|(member, _)| (*member, now)));
+    }
+
     /// Whether the primary takes writes, as far as this agent knows.
     fn writable(&self, now: Clocks) -> bool {
         match self.said {
@@ -121,12 +133,13 @@ impl Routing {
 impl Runtime {
     /// Tells the router what has changed.
     pub(super) fn route(&mut self, now: Clocks) {
+        self.routing.note_primary(now, Duration::from_millis(self.config.drain_ms));
         let state = self.member.state();
         let routing = &self.routing;
         let own = routing.primary.as_ref().is_some_and(|(member, _)| *member == self.shared.me);
         let replicas = state
             .databases()
-            .filter(|(id, _)| routing.primary.as_ref().is_none_or(|(primary, _)| primary != id))
+            .filter(|(id, _)| !routing.recent_primaries.contains_key(id))
             .filter(|(id, _)| self.is_readable(now, *id))
             .map(|(_, info)| info.database_address.clone())
             .collect();
@@ -154,11 +167,16 @@ impl Runtime {
         if id == self.shared.me {
             let before =
                 || self.routing.last.as_ref().is_some_and(|route| route.replicas.contains(&self.config.database_address()));
-            return reads(self.member.role()) && self.member.facts().map_or_else(before, |facts| facts.open);
+            return reads(self.member.role())
+                && !self.member.is_draining()
+                && self.member.facts().map_or_else(before, |facts| facts.open);
         }
         match (&self.coordinator, &self.leader_view) {
-            (Some((_, coordinator)), _) => coordinator.last_role(now, id).is_none_or(reads),
-            (None, Some(view)) => view.members.iter().any(|member| member.id == id && reads(member.role)),
+            (Some((_, coordinator)), _) => {
+                let draining = coordinator.reports(now).any(|(member, _, report)| member == id && report.draining);
+                coordinator.last_role(now, id).is_none_or(reads) && !draining
+            }
+            (None, Some(view)) => view.members.iter().any(|member| member.id == id && reads(member.role) && !member.draining),
             // Nothing is known: a replica that does not read refuses by itself.
             (None, None) => true,
         }

@@ -50,6 +50,8 @@ pub(crate) struct Shared {
     pub(crate) status_pace: watch::Sender<std::time::Duration>,
     /// See [`regent_core::member::Member::commit_delay`].
     pub(super) commit_delay: watch::Sender<std::time::Duration>,
+    /// See [`regent_core::member::Member::is_draining`].
+    pub(super) draining: watch::Sender<bool>,
     /// Why the server ended last that nobody had stopped.
     pub(crate) broken: watch::Sender<String>,
     /// That the server is older than its data, where nothing is done about it.

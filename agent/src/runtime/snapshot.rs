@@ -34,6 +34,8 @@ impl Runtime {
         report.verify = self.shared.verify.view(report.role);
         report.certificate = self.shared.certificate();
         report.capture = self.shared.changes.view();
+        report.service_pending =
+            self.member.is_serving() && self.outside.as_ref().is_some_and(|kube| !kube.has_published(report.epoch));
         report.warnings.extend(self.shared.conditions.warnings());
         report.warnings.extend(self.shared.changing.words());
         report.warnings.extend(self.shared.wire.warnings());
@@ -294,6 +296,7 @@ fn view_of(id: MemberId, report: &Report, state: &ClusterState, base: Option<&Po
         lease_ms: None,
         writable: report.role == Role::Primary && primary && report.epoch == state.epoch && report.vacated < state.epoch,
         says_writable: false,
+        draining: report.draining,
         in_sync_set: state.sync.members.contains(&id),
         leader: false,
         age_ms: None,
@@ -324,6 +327,7 @@ fn view_of(id: MemberId, report: &Report, state: &ClusterState, base: Option<&Po
 fn why_not(report: &Report) -> String {
     let differs = report.verify.as_ref().map(|verify| verify.trouble()).unwrap_or_default();
     match report.trouble.as_str() {
+        "" if differs.is_empty() && report.draining => "draining: clients of the former primary are disconnected".to_owned(),
         "" => differs,
         // It says so itself: the member is to be copied.
         trouble if differs.is_empty() || trouble.contains("differs from the primary's") => trouble.to_owned(),

@@ -59,6 +59,9 @@ fn not_in_its_place(member: &MemberView, view: &ClusterView, primary: bool) -> O
     if member.epoch != view.epoch {
         return Some(format!("is in {} and not yet in {}", member.epoch, view.epoch));
     }
+    if member.draining {
+        return Some("is draining".into());
+    }
     (!primary && member.lag.is_none()).then(|| "does not say how far it is behind".into())
 }
 

@@ -41,6 +41,9 @@ pub struct Member {
     /// Why it is not healthy; empty when all is well.
     #[serde(default)]
     pub why_not: String,
+    /// It was primary a moment ago, and keeps no client session yet.
+    #[serde(default)]
+    pub draining: bool,
     /// Age of what it has applied, ms; `None` where that is not known.
     #[serde(default)]
     pub lag_ms: Option<u64>,
@@ -151,7 +154,9 @@ impl View {
     #[must_use]
     pub fn roles<'p>(view: Option<&Self>, target: Option<&str>, pods: &[(&'p str, &str)]) -> BTreeMap<&'p str, Role> {
         let streams = |name: &str| {
-            view.is_some_and(|view| view.members.iter().any(|member| member.name == name && member.state == "streaming"))
+            view.is_some_and(|view| {
+                view.members.iter().any(|member| member.name == name && member.state == "streaming" && !member.draining)
+            })
         };
         let role = |name: &str, uid: &str| match target {
             Some(target) if target == uid => Role::Primary,

@@ -31,8 +31,7 @@ impl Coordinator {
         let late = is_late(&report) && self.seen.get(&from).is_some_and(|before| is_late(&before.report));
         self.seen.insert(from, Seen { at: now, nonce, report, late });
         let (Some(epoch), Some(nonce)) = (lease_for, nonce) else {
-            let primary_holds = self.primary_position().cloned();
-            self.reply(token, RenewReply::Noted { request, quorum_age_ms: None, primary_holds });
+            self.reply(token, self.noted(now, request));
             return;
         };
         self.call_off_silent(now, from, epoch);
@@ -47,6 +46,17 @@ impl Coordinator {
         self.next += 1;
         self.reads.insert(self.next, PendingRead { token, from, request, epoch, nonce });
         self.out.push_back(Output::Read { id: self.next });
+    }
+
+    /// The reply to a member that asks for no lease.
+    fn noted(&self, now: Clocks, request: u64) -> RenewReply {
+        let primary = self.state.primary.as_ref().and_then(|primary| self.fresh_report(now, primary.member));
+        RenewReply::Noted {
+            request,
+            quorum_age_ms: None,
+            primary_holds: self.primary_position().cloned(),
+            service_pending: primary.is_some_and(|report| report.service_pending),
+        }
     }
 
     /// A primary that ended and starts again tells less until it has replayed what it holds.

@@ -15,6 +15,7 @@ impl Member {
             self.answer_freeze(now);
             self.note_version();
             self.watch_start(now);
+            self.watch_drain(now);
             self.note_receiver();
             self.note_life();
             self.heed_difference();
@@ -97,7 +98,7 @@ impl Member {
             (Goal::Freeze { reach, .. }, _) => Some(Op::Freeze { reach: reach.clone() }),
             (Goal::Serve { epoch, required_acks }, what) => {
                 if matches!(what, What::Serving(live) | What::Promoting(live) if live == *epoch) {
-                    return None;
+                    return self.is_left_closed(now).then_some(Op::Admit);
                 }
                 let armed = self.armed.is_some_and(|(armed, _)| armed == *epoch);
                 let ready = self.is_durable(self.goal_seq) && armed && self.lease_fits(*epoch, now);

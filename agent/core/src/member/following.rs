@@ -63,7 +63,7 @@ impl Member {
             return Some(again);
         }
         let waits = self.admit_not_before.is_some_and(|at| now.raw < at.raw);
-        (streams && closed && !waits).then_some(Op::Admit)
+        (streams && closed && !waits && !self.refuses_logins()).then_some(Op::Admit)
     }
 
     /// Whether what this server holds was kept by all primaries that it has missed. Where it has not, it is to be copied; `false` as

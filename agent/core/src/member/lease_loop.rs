@@ -61,7 +61,12 @@ impl Member {
                 self.sync.peers(now, peers, &self.state.settings);
                 self.watch_backlog(now);
             }
-            RenewReply::Noted { primary_holds, .. } => self.primary_held = primary_holds.map(|position| (now, position)),
+            RenewReply::Noted { primary_holds, service_pending, .. } => {
+                self.primary_held = primary_holds.map(|position| (now, position));
+                if service_pending {
+                    self.extend_drain(now);
+                }
+            }
             RenewReply::Denied { .. } => {}
         }
     }

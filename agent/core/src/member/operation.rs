@@ -46,7 +46,7 @@ pub enum Op {
     SoftFence,
     /// Stop cleanly.
     Stop,
-    /// Admit clients to a replica.
+    /// Admit clients.
     Admit,
     /// Put data that lie ready beside its own in their place, and keep those. Leaves the server stopped. Done, too, where it was done
     /// before; refused only where there is nothing to put in.

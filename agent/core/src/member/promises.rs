@@ -25,6 +25,7 @@ impl Member {
         let seq = self.persist(|record| {
             record.vacated = record.vacated.max(epoch);
             record.vacated_reason.clone_from(&words);
+            record.must_drain |= record.promoted == Some(epoch);
         });
         if matches!(&self.goal, Goal::Serve { epoch: serving, .. } if *serving <= epoch) {
             self.goal = Goal::None;

@@ -39,6 +39,9 @@ pub struct Record {
     pub vacated: Epoch,
     /// Why, for people.
     pub vacated_reason: String,
+    /// It was primary, and its drain period has not ended yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub must_drain: bool,
     /// The newest sync version that it may have gone by: after a restart the agent may for a moment see an older sync set than
     /// the one it acknowledged under, and must not go by that.
     pub sync_version: u64,

@@ -63,6 +63,8 @@ impl Member {
             upgrades: true,
             brakes: true,
             leaving: self.leaving.is_some(),
+            draining: self.is_draining(),
+            service_pending: false,
             verify: None,
             certificate: None,
             capture: None,

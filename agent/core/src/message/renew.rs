@@ -47,6 +47,9 @@ pub enum RenewReply {
         /// What the primary held by its last report: what a replica lacks is counted from it.
         #[serde(default)]
         primary_holds: Option<Position>,
+        /// The primary's [`Report::service_pending`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        service_pending: bool,
     },
     /// No lease.
     Denied {

@@ -82,6 +82,12 @@ pub struct Report {
     pub brakes: bool,
     /// Set when the agent wants to stop: a primary asks for a switchover.
     pub leaving: bool,
+    /// See [`crate::member::Member::is_draining`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub draining: bool,
+    /// It is primary on Kubernetes and has not repointed the primary Service yet. Filled in outside the core.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub service_pending: bool,
     /// How its data stand against the primary's. Filled in outside the core.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify: Option<Box<crate::verify::VerifyView>>,

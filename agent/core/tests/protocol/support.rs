@@ -15,6 +15,7 @@ pub(crate) const B: MemberId = MemberId(2);
 pub(crate) const C: MemberId = MemberId(3);
 pub(crate) const ORIGIN: &str = "00000001-0000-4000-8000-000000000000";
 pub(crate) const NONCE: Nonce = Nonce(7);
+pub(crate) const DRAIN: Duration = Duration::from_secs(4);
 
 pub(crate) fn at(ms: u64) -> Clocks {
     Clocks::default().plus(Duration::from_millis(1_000_000 + ms))
@@ -153,8 +154,15 @@ impl Machine {
 
     /// The same after the machine's start number `boot`.
     pub(crate) fn booted(boot: u64, engine: EngineKind, record: Record, state: &ClusterState) -> Self {
-        let config =
-            MemberConfig { id: B, witness: false, engine, incarnation: 1, database_address: "127.0.0.1:1".to_owned(), boot };
+        let config = MemberConfig {
+            id: B,
+            witness: false,
+            engine,
+            incarnation: 1,
+            database_address: "127.0.0.1:1".to_owned(),
+            boot,
+            drain: DRAIN,
+        };
         let mut machine = Self { member: Member::new(config, record.clone()), durable: record, now: 0 };
         machine.step(Input::State(Arc::new(state.clone())));
         machine

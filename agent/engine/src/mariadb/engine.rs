@@ -19,7 +19,7 @@ use crate::my_session::{APPLY, Call};
 use crate::renewal::Renewal;
 use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream};
 use crate::wire::{self, Certificate, Shown, Wire};
-use crate::{Engine, my_kept_log, my_lock, my_tls};
+use crate::{Engine, my_clients, my_kept_log, my_lock, my_tls};
 
 #[async_trait]
 impl Engine for Mariadb {
@@ -207,6 +207,10 @@ impl Engine for Mariadb {
         let mut sql = self.control(&call).await?;
         write::set_door(&mut sql, &call, open).await?;
         if open { Ok(()) } else { write::end_clients(&mut sql, &call).await }
+    }
+
+    async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
+        my_clients::close_remote(EngineKind::Mariadb, &self.control, deadline).await
     }
 
     async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {

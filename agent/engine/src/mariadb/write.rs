@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use regent_core::Position;
+use regent_core::{EngineKind, Position};
 
 use super::accounts::ADMIN;
 use super::hold;
@@ -10,6 +10,7 @@ use super::launch::CLOSED;
 use super::receive::drain;
 use super::state::Snapshot;
 use crate::error::{EngineError, Fault};
+use crate::my_clients;
 use crate::my_session::{Call, Row, Session, SqlError, Target, literal};
 use crate::types::{Demoted, SyncRule};
 
@@ -113,6 +114,9 @@ pub(super) async fn demote(
         Ok(lock) => lock,
         Err(error) => return Err(reopen(sql, call, &error.detail).await),
     };
+    // Nothing refuses the demotion from here on.
+    set_door(sql, call, false).await?;
+    my_clients::close_after_reply(EngineKind::Mariadb, sql, call).await?;
     let now = Snapshot::read(sql, call).await?;
     if !now.read_only {
         return Err(call.error(Fault::Server, "read_only was switched off by somebody else"));
@@ -150,6 +154,7 @@ async fn end_xa_clients(sql: &mut Session, call: &Call) -> Result<(), EngineErro
         return Ok(());
     }
     let sessions = sessions_of_clients(sql, call).await?;
+    my_clients::close_after_reply(EngineKind::Mariadb, sql, call).await?;
     end(sql, call, "CONNECTION", &sessions).await?;
     let ids: Vec<&str> = sessions.iter().map(|row| row.text("id")).chain(["0"]).collect();
     while sql.row(call, &format!("SELECT id {CLIENTS} AND id IN ({})", ids.join(", "))).await?.is_some() {

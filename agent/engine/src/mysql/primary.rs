@@ -132,8 +132,7 @@ impl Mysql {
         Ok(())
     }
 
-    /// See [`crate::Engine::demote`]. Clients keep their connections, as readers, except where XA is used; replicas stay attached
-    /// (`offline_mode` would end their streams).
+    /// See [`crate::Engine::demote`]. `offline_mode` is of no use here: it would end the streams of replicas.
     pub(super) async fn stop_writes(&self, call: &Call) -> Result<Demoted, EngineError> {
         let mut session = self.control(call).await?;
         let wait = call.left().saturating_sub(RESERVE).as_secs().max(1);

@@ -1,14 +1,17 @@
-//! Distributed transactions at a change of primary.
+//! Keeps clients away from a demoted primary.
 //!
-//! `super_read_only` lets XA PREPARE and XA COMMIT pass (9.7): that would be acknowledged, and no position would tell of it. So
-//! clients are ended where XA is used, and new ones are kept out until the server follows or serves. What is prepared stays so, and
-//! is decided on the next primary.
+//! `super_read_only` lets XA PREPARE and XA COMMIT pass (9.7): that would be acknowledged, and no position would tell of it. Where XA
+//! is used, the final position is therefore read only after every session has ended. What is prepared stays so, and is decided on
+//! the next primary.
 
 use std::time::Duration;
+
+use regent_core::EngineKind;
 
 use super::greeting;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
+use crate::my_clients;
 use crate::my_session::{Call, Session, literal};
 
 /// `init_connect` while clients are kept out: the server ends every new session in which it fails. (`offline_mode` would end the
@@ -35,16 +38,17 @@ pub(super) fn keeps_clients_out(init_connect: &str) -> bool {
     init_connect.starts_with("SET @closed =")
 }
 
-/// On a server that was just made read-only. Fails with [`Fault::Refused`], and writes open again, when a session does not end in time.
+/// Refuses new client sessions and closes the others, on a server that was just made read-only. Fails with [`Fault::Refused`], and
+/// writes open again, when a session that may use XA does not end in time.
 pub(super) async fn end_clients(session: &mut Session, call: &Call, config: &Config) -> Result<(), EngineError> {
+    let close =
+        format!("SET GLOBAL init_connect = {}; SELECT MAX(ID) AS newest FROM performance_schema.processlist", literal(CLOSED));
+    let newest = session.row(call, &close).await?.and_then(|row| row.number("newest")).unwrap_or(u64::MAX);
+    my_clients::close_after_reply(EngineKind::Mysql, session, call).await?;
     let rows = session.rows(call, "SHOW GLOBAL STATUS LIKE 'Com_xa_start'; XA RECOVER").await?;
     if rows.len() == 1 && rows[0].number("Value") == Some(0) {
         return Ok(());
     }
-    // Who comes later fails at the door.
-    let close =
-        format!("SET GLOBAL init_connect = {}; SELECT MAX(ID) AS newest FROM performance_schema.processlist", literal(CLOSED));
-    let newest = session.row(call, &close).await?.and_then(|row| row.number("newest")).unwrap_or(u64::MAX);
     let clients = format!("{CLIENTS} AND ID <= {newest}");
     loop {
         let clients = session.rows(call, &clients).await?;
@@ -56,13 +60,7 @@ pub(super) async fn end_clients(session: &mut Session, call: &Call, config: &Con
             let detail = format!("{} sessions of clients do not end, and may decide XA transactions", clients.len());
             return Err(call.error(Fault::Refused, detail));
         }
-        for id in clients.iter().filter_map(|row| row.number("id")) {
-            match session.run(call, &format!("KILL {id}")).await {
-                // It has ended meanwhile.
-                Err(failed) if failed.number != 1094 => return Err(failed.into()),
-                _ => {}
-            }
-        }
+        my_clients::kill(EngineKind::Mysql, session, call, clients.iter().filter_map(|row| row.number("id")).collect()).await?;
         tokio::time::sleep(LOOK).await;
     }
 }

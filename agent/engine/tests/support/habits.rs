@@ -71,10 +71,15 @@ pub(crate) async fn beyond_read_only(recipe: &'static Recipe, test: &str) {
     becomes(&mut admin, ticks, 1).await;
     let config = &cluster.members[0].config;
     let connect = async || super::sql::connect(config, recipe.ssl, "almighty", "almighty", true).await.expect("connect");
-    let (mut idle, mut busy) = (connect().await, connect().await);
+    let mut idle = connect().await;
     run(&mut idle, "BEGIN; INSERT INTO t (id) VALUES (1)").await.expect("a transaction that is open");
 
     let Demoted::Fenced(position) = cluster.engine(0).demote(LONG).await.expect("demote") else { panic!("not fenced") };
+    // Such an account is exempt from `init_connect`.
+    let mut late = connect().await;
+    cluster.engine(0).close_clients(LONG).await.expect("close sessions");
+    run(&mut late, "SELECT 1").await.expect_err("a privileged session outlived the drain");
+    let mut busy = connect().await;
     assert!(hangs(&mut busy, 2).await, "a write after the final position was acknowledged");
     tokio::time::sleep(Duration::from_millis(1100)).await;
     assert_eq!(cluster.freeze(0, None).await.position, position, "an event has run after the final position");

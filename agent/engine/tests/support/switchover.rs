@@ -32,9 +32,9 @@ pub(crate) async fn there(recipe: &'static Recipe, test: &str) -> (Cluster, Engi
     let begun = Instant::now();
     let Demoted::Fenced(position) = old.demote(LONG).await.expect("demote") else { panic!("not fenced") };
     let demote = begun.elapsed();
-    let failed = run(&mut transaction, "COMMIT").await.expect_err("a commit after the final position");
-    assert!(failed.to_string().contains("read-only"), "{failed}");
-    assert!(insert(&mut app, 4).await.is_err());
+    run(&mut transaction, "COMMIT").await.expect_err("a commit after the final position");
+    run(&mut app, "SELECT 1").await.expect_err("a session outlived the demotion");
+    assert!(cluster.try_client(0).await.is_err(), "the former primary admits clients");
     assert_eq!(old.attached(LONG).await.expect("attached").len(), 1, "replicas stay attached");
 
     let held = cluster.freeze(1, Some(&position)).await;
@@ -42,7 +42,7 @@ pub(crate) async fn there(recipe: &'static Recipe, test: &str) -> (Cluster, Engi
     let promote = Instant::now();
     new.promote(&cluster.rule(1), LONG).await.expect("promote");
     let promote = promote.elapsed();
-    let (mut app, write) = first_write(&cluster, 0, 1, 5).await;
+    let (_, write) = first_write(&cluster, 0, 1, 5).await;
     println!("switchover: demote {demote:.1?}, promote {promote:.1?}, first write {write:.1?}, all {:.1?}", begun.elapsed());
     old.admit_clients(true, LONG).await.expect("admit clients");
     let mut reader = cluster.client(0).await;
@@ -51,6 +51,8 @@ pub(crate) async fn there(recipe: &'static Recipe, test: &str) -> (Cluster, Engi
     // And back in place: the one that serves is promoted again.
     let Demoted::Fenced(_) = new.demote(LONG).await.expect("demote") else { panic!("not fenced") };
     new.promote(&cluster.rule(1), LONG).await.expect("promote again");
+    let mut app = cluster.client(1).await;
+    new.close_clients(LONG).await.expect("a late call closes nothing on a primary");
     insert(&mut app, 6).await.expect("write after the undo");
     // A retry of everything changes nothing.
     new.promote(&cluster.rule(1), LONG).await.expect("promote twice");

@@ -99,6 +99,7 @@ impl Environment {
             tags: Tags::default(),
             witness: false,
             router_hold_ms: ROUTER_HOLD_MS,
+            drain_ms: self.drain_ms,
             tell_client_addresses: false,
             hand_over_delay_ms: hand_over_delay_ms(self.proxies_sync_seconds),
             grace_ms: self.grace_seconds.saturating_mul(1000),

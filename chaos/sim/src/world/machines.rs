@@ -41,6 +41,7 @@ impl World {
             incarnation,
             database_address: format!("127.0.0.1:{}", 3000 + node),
             boot: machine.boot,
+            drain: std::time::Duration::from_millis(500),
         };
         machine.agent = Some(Agent {
             incarnation,
