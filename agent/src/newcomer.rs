@@ -74,7 +74,7 @@ impl Backend for Newcomer {
     }
 
     fn settings(&self) -> Settings {
-        self.config.settings.of(self.config.engine)
+        self.config.settings.at_bootstrap(self.config.engine)
     }
 
     fn alive(&self) -> bool {

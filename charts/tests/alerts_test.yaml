@@ -179,6 +179,19 @@ tests:
         expr: 'ALERTS{alertname="RegentReplicationLag", alertstate="firing"}'
         exp_samples:
           - { labels: 'ALERTS{alertname="RegentReplicationLag", alertstate="firing", cluster="c", member="c-1", namespace="shop", severity="warning"}', value: 1 }
+  - name: RegentFailoverWouldBeSlow, when no candidate is quick
+    interval: 15s
+    input_series:
+      - { series: 'regent_estimated_failover_seconds{namespace="shop",cluster="c",member="c-1"}', values: '40x20' }
+      - { series: 'regent_estimated_failover_seconds{namespace="shop",cluster="c",member="c-2"}', values: '0.1x8 9x11' }
+    promql_expr_test:
+      - eval_time: 2m
+        expr: 'ALERTS{alertname="RegentFailoverWouldBeSlow", alertstate="firing"}'
+        exp_samples: []
+      - eval_time: 4m
+        expr: 'ALERTS{alertname="RegentFailoverWouldBeSlow", alertstate="firing"}'
+        exp_samples:
+          - { labels: 'ALERTS{alertname="RegentFailoverWouldBeSlow", alertstate="firing", cluster="c", namespace="shop", severity="warning"}', value: 1 }
   - name: RegentReportOld, when a member does not report
     interval: 15s
     input_series:

@@ -12,6 +12,7 @@
 //! acknowledgement must never hold up a fence.
 
 mod advance;
+mod apply_time;
 mod drain;
 mod events;
 mod following;
@@ -109,6 +110,7 @@ pub struct Member {
     pub(crate) version: String,
     /// When the server had applied all that its primary held, in the stream that it still has.
     pub(crate) applied_at: Option<Clocks>,
+    apply_time: apply_time::ApplyTime,
     pub(crate) last_renew: Option<Clocks>,
     /// When the leader answered last.
     pub(crate) answered: Option<Clocks>,
@@ -217,6 +219,7 @@ impl Member {
             status: None,
             version: String::new(),
             applied_at: None,
+            apply_time: apply_time::ApplyTime::default(),
             last_renew: None,
             answered: None,
             primary_held: None,

@@ -13,6 +13,9 @@ pub use first::FirstSettings;
 /// A replica that keeps up has so much to apply at times, ms.
 const BACKLOG_LEAST: u64 = 200;
 
+/// `max_backlog_ms` of a new MySQL or MariaDB cluster.
+pub const DEFAULT_BACKLOG_MS: u64 = 300;
+
 /// Why PostgreSQL has no `max_backlog_ms`.
 pub const NO_BRAKE: &str = "max_backlog_ms is for MySQL and MariaDB: remove it";
 

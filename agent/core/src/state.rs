@@ -371,6 +371,16 @@ impl ClusterState {
         wanted.min(limit)
     }
 
+    /// Whether the tags and the sync set allow `member` to succeed the primary.
+    #[must_use]
+    pub fn is_candidate(&self, member: MemberId) -> bool {
+        let counts =
+            self.sync.mode == SyncMode::Async || (self.sync.mode == SyncMode::Sync && self.sync.members.contains(&member));
+        let is_primary = self.primary.as_ref().is_some_and(|primary| primary.member == member);
+        let allowed = self.staying_databases().any(|(id, info)| id == member && !info.tags.nofailover);
+        counts && allowed && !is_primary
+    }
+
     /// How long a primary's health probes may fail in a row before its server is ended, `age` after it was appointed: the health
     /// budget, but where another change would only give a machine that has too much to do even more.
     /// * Nobody could take over, so that nothing but a restart would follow: four times as long, and twice that after each restart that

@@ -64,6 +64,12 @@ impl ClusterView {
         members.max_by_key(|member| member.id)
     }
 
+    /// [`MemberView::estimated_failover_ms`] of the quickest candidate.
+    #[must_use]
+    pub fn estimated_failover_ms(&self) -> Option<u64> {
+        self.members.iter().filter_map(|member| member.estimated_failover_ms).min()
+    }
+
     /// Whether this picture is of a later time than `other`, as far as changes of primary go.
     #[must_use]
     pub fn is_newer(&self, other: &Self) -> bool {
@@ -145,6 +151,9 @@ pub struct MemberView {
     pub lag: Option<u64>,
     /// Age of what it applied, ms.
     pub lag_ms: Option<u64>,
+    /// Estimated time without writes if the primary crashed now and this member took over, ms. `None` if it is no candidate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub estimated_failover_ms: Option<u64>,
     /// Left of its lease, ms: as it counts itself, or as the leader does, who waits a little longer. `None` for replicas.
     pub lease_ms: Option<u64>,
     /// Whether its database is writable, under a lease.

@@ -19,7 +19,8 @@ pub(crate) fn cluster(view: &ClusterView) -> String {
     for member in &view.members {
         table.add_row(row(member, view));
     }
-    format!("{}\n{table}\n{}{}", headline(view), warnings(view), authorities(view))
+    let estimate = view.estimated_failover_ms().map(|ms| format!("estimated failover time: {:.1} s\n", ms as f64 / 1000.0));
+    format!("{}\n{table}\n{}{}{}", headline(view), estimate.unwrap_or_default(), warnings(view), authorities(view))
 }
 
 /// While the CA is changed.

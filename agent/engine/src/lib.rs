@@ -29,6 +29,7 @@ mod my_kept_log;
 mod my_lock;
 mod my_part;
 mod my_places;
+mod my_relay;
 mod my_rights;
 mod my_session;
 mod my_setup;

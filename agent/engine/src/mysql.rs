@@ -232,7 +232,13 @@ impl Engine for Mysql {
     async fn status(&self, deadline: Duration) -> Result<Status, EngineError> {
         let call = Call::new("read the status", deadline);
         let mut session = self.status.lock(&call).await?;
-        Ok(state::State::read(&mut session, &call).await?.status())
+        let mut status = state::State::read(&mut session, &call).await?.status();
+        // The performance schema has no sizes. Only a backlog is worth the second query.
+        if let Some(receiver) = status.receiver.as_mut().filter(|receiver| receiver.unapplied > Some(0)) {
+            let row = session.row(&call, "SHOW REPLICA STATUS").await?;
+            receiver.unapplied_bytes = row.and_then(|row| crate::my_relay::unapplied_bytes(&row, "Source"));
+        }
+        Ok(status)
     }
 
     async fn keep_log(&self, stored: Option<&crate::Stored>, deadline: Duration) -> Result<(), EngineError> {

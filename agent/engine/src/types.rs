@@ -44,6 +44,8 @@ pub struct ReceiverStatus {
     pub lag_ms: u64,
     /// Transactions that it has received and not applied (MySQL family); `None` where people have it apply late.
     pub unapplied: Option<u64>,
+    /// Bytes of relay log or WAL that it has received and not applied; `None` where that was not measured.
+    pub unapplied_bytes: Option<u64>,
     /// The error that stopped it; empty else.
     pub error: String,
     /// Whether that error means parted histories (reclone).

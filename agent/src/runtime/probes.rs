@@ -358,6 +358,7 @@ fn facts(status: Status, disk_works: bool, outdated: bool) -> ServerFacts {
         error: receiver.map(|receiver| receiver.error.clone()).unwrap_or_default(),
         lag_ms: receiver.map_or(0, |receiver| receiver.lag_ms),
         unapplied: receiver.and_then(|receiver| receiver.unapplied),
+        unapplied_bytes: receiver.and_then(|receiver| receiver.unapplied_bytes),
         open: status.open,
         waits_at,
         outdated: outdated && receiver.is_some(),

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use regent_core::member::Record;
 use regent_core::message::{Report, Role, ServerStatus};
+use regent_core::settings::DEFAULT_BACKLOG_MS;
 use regent_core::state::Phase;
 use regent_core::view::{ClusterView, MemberView, SyncView};
-use regent_core::{Clocks, ClusterState, MemberId, Position, pace, versions};
+use regent_core::{Clocks, ClusterState, EngineKind, MemberId, Position, pace, versions};
 
 use super::{Event, Runtime};
 use crate::clock;
@@ -24,6 +25,10 @@ const CLOCKS_DIFFER_MS: u64 = 5000;
 const ENDS_SOON: u64 = 30;
 /// Somebody looks, if the last request is no older than this, ms.
 const LOOKING_MS: u64 = 5000;
+/// What a failover takes without any backlog, roughly, ms.
+const PROMOTION_MS: u64 = 100;
+/// A replica that needs longer to apply its backlog gets a warning, ms.
+const HIGH_BACKLOG_MS: u64 = 2000;
 
 // === impl Runtime ===
 
@@ -115,6 +120,7 @@ impl Runtime {
                 if age > state.settings.silence() * 2 {
                     view.why_not = format!("silent for {age_ms} ms; {}", view.why_not);
                     view.writable = false;
+                    view.estimated_failover_ms = None;
                 }
                 members.insert(id, view);
             }
@@ -250,9 +256,26 @@ fn role_of(id: MemberId, report: &Report, state: &ClusterState) -> Role {
     }
 }
 
+/// How long a failover to this member would wait for its applier; `None` if it is no candidate.
+fn apply_ms(id: MemberId, report: &Report, state: &ClusterState) -> Option<u64> {
+    report.apply_ms.filter(|_| state.is_candidate(id) && matches!(report.role, Role::Replica | Role::Frozen))
+}
+
+fn backlog_warning(apply_ms: u64, state: &ClusterState) -> Option<String> {
+    let is_off = state.settings.max_backlog_ms == 0 && state.engine() != Some(EngineKind::Postgres);
+    (is_off && apply_ms > HIGH_BACKLOG_MS).then(|| {
+        format!(
+            "a failover would wait about {} s for its backlog, and flow control is off: \
+             `regentctl config set max_backlog_ms={DEFAULT_BACKLOG_MS}` turns it on",
+            apply_ms / 1000
+        )
+    })
+}
+
 /// What a person should mend though the member works.
 fn warnings(id: MemberId, report: &Report, state: &ClusterState) -> Vec<String> {
     let mut words = report.warnings.clone();
+    words.extend(apply_ms(id, report, state).and_then(|ms| backlog_warning(ms, state)));
     // The server outside is no member, and may be older than any.
     if let Some(engine) = state.engine().filter(|_| !id.is_outside()) {
         words.extend(Some(versions::judge(engine, &report.version).message).filter(|message| !message.is_empty()));
@@ -293,6 +316,7 @@ fn view_of(id: MemberId, report: &Report, state: &ClusterState, base: Option<&Po
             _ => None,
         },
         lag_ms: report.lag_ms.filter(|_| !primary),
+        estimated_failover_ms: apply_ms(id, report, state).map(|ms| ms.saturating_add(PROMOTION_MS)),
         lease_ms: None,
         writable: report.role == Role::Primary && primary && report.epoch == state.epoch && report.vacated < state.epoch,
         says_writable: false,
@@ -343,6 +367,15 @@ pub(super) fn words(record: &Record) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_high_backlog_is_a_warning_only_without_flow_control() {
+        let mut state = ClusterState::default();
+        assert_eq!(backlog_warning(500, &state), None);
+        assert!(backlog_warning(7300, &state).is_some_and(|warning| warning.contains("about 7 s")));
+        state.settings.max_backlog_ms = DEFAULT_BACKLOG_MS;
+        assert_eq!(backlog_warning(7300, &state), None);
+    }
 
     #[test]
     fn a_clock_that_is_minutes_apart_is_told_and_one_that_is_near_is_not() {

@@ -27,6 +27,7 @@ pub struct MemberMetrics {
     lag_transactions: GaugeVec,
     lag_seconds: GaugeVec,
     commit_delay: GaugeVec,
+    estimated_failover: GaugeVec,
     candidate: IntGauge,
     sync_members: IntGauge,
     sync_attached: GaugeVec,
@@ -66,6 +67,10 @@ impl MemberMetrics {
             )?,
             lag_seconds: optional("regent_replication_lag_seconds", "Age of what this replica has applied.")?,
             commit_delay: optional("regent_commit_delay_seconds", "How long commits wait so that replicas keep up.")?,
+            estimated_failover: optional(
+                "regent_estimated_failover_seconds",
+                "Estimated time without writes if this replica took over now; absent if it is no candidate.",
+            )?,
             candidate: int_gauge(registry, "regent_candidate", "Whether nothing stands against an appointment of this member.")?,
             sync_members: int_gauge(registry, "regent_sync_members", "Replicas in the sync set.")?,
             sync_attached: optional(
@@ -116,6 +121,7 @@ impl MemberMetrics {
         optional(&self.lag_transactions, lag.filter(|_| !bytes));
         optional(&self.lag_seconds, seconds(member.lag_ms));
         optional(&self.commit_delay, member.commit_delay_us.map(|us| us as f64 / 1e6));
+        optional(&self.estimated_failover, seconds(member.estimated_failover_ms));
         self.candidate.set(i64::from(member.role != Role::Witness && member.why_not.is_empty()));
         self.paused.set(i64::from(cluster.paused));
         let vacated = matches!(cluster.phase, Some(regent_core::state::Phase::Vacated { .. }));

@@ -1,5 +1,6 @@
 //! Operations on the local server, and what they and its status tell.
 
+use super::apply_time::Backlog;
 use crate::ids::MemberId;
 use crate::message::{Receiver, Unfit};
 use crate::position::Position;
@@ -145,6 +146,8 @@ pub struct ServerFacts {
     pub lag_ms: u64,
     /// See [`crate::message::Report::unapplied`].
     pub unapplied: Option<u64>,
+    /// Bytes of relay log or WAL that are received and not applied.
+    pub unapplied_bytes: Option<u64>,
     /// Whether clients are admitted.
     pub open: bool,
     /// Commits wait for replicas now, and those have acknowledged so much; the same text again: nothing more.
@@ -160,6 +163,13 @@ impl ServerFacts {
     #[must_use]
     pub fn streams(&self) -> bool {
         self.receiver.is_some_and(|receiver| receiver.connected)
+    }
+
+    pub(super) fn backlog(&self) -> Option<Backlog> {
+        // PostgreSQL's positions count bytes.
+        let pending = self.unapplied.or(self.unapplied_bytes)?;
+        let applied = self.position.amount().saturating_sub(pending);
+        Some(Backlog { applied, pending, pending_bytes: self.unapplied_bytes.unwrap_or(0) })
     }
 }
 

@@ -117,6 +117,7 @@ impl Member {
         let moved = self.status.as_ref().is_none_or(|(_, before)| before.position != facts.position);
         self.moves = if moved || facts.lag_ms > 0 { self.moves.saturating_add(1) } else { 0 };
         self.note_applied(now, &facts);
+        self.apply_time.observe(now, facts.backlog());
         self.note_synced(&facts);
         self.status = Some((now, facts));
         self.recall();

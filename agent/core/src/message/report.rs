@@ -36,6 +36,9 @@ pub struct Report {
     /// Transactions of `position` that it has yet to apply (MySQL, MariaDB); `None`: not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unapplied: Option<u64>,
+    /// Estimated time to apply what it has received, ms; `None`: not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub apply_ms: Option<u64>,
     /// What its transactions carry (see `Primary::origin`).
     pub origin: String,
     /// Identity of the database: system identifier (PostgreSQL), empty else.

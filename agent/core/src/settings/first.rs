@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use serde::Deserialize;
 
-use super::{Acknowledge, Settings, Written};
+use super::{Acknowledge, DEFAULT_BACKLOG_MS, Settings, Written};
 use crate::ids::EngineKind;
 
 /// Settings of a cluster that is to be made. What a person has left out becomes what suits the engine best.
@@ -13,13 +13,14 @@ use crate::ids::EngineKind;
 pub struct FirstSettings {
     settings: Settings,
     acknowledge: Option<Acknowledge>,
+    backlog_given: bool,
 }
 
 // === impl FirstSettings ===
 
 impl From<Written> for FirstSettings {
     fn from(written: Written) -> Self {
-        Self { acknowledge: written.acknowledge, settings: written.into() }
+        Self { acknowledge: written.acknowledge, backlog_given: written.max_backlog_ms.is_some(), settings: written.into() }
     }
 }
 
@@ -38,6 +39,16 @@ impl FirstSettings {
     pub fn of(&self, engine: EngineKind) -> Settings {
         let acknowledge = self.acknowledge.unwrap_or_else(|| Acknowledge::best_for(engine));
         Settings { acknowledge, ..self.settings.clone() }
+    }
+
+    /// The same at bootstrap, which turns flow control on unless the settings name it. An existing cluster never gets it by default.
+    #[must_use]
+    pub fn at_bootstrap(&self, engine: EngineKind) -> Settings {
+        let mut settings = self.of(engine);
+        if !self.backlog_given && engine != EngineKind::Postgres {
+            settings.max_backlog_ms = DEFAULT_BACKLOG_MS;
+        }
+        settings
     }
 }
 
@@ -59,7 +70,7 @@ mod tests {
     use super::*;
 
     fn of(text: &str, engine: EngineKind) -> Settings {
-        serde_json::from_str::<FirstSettings>(text).expect("settings").of(engine)
+        serde_json::from_str::<FirstSettings>(text).expect("settings").at_bootstrap(engine)
     }
 
     #[test]
@@ -67,6 +78,13 @@ mod tests {
         assert_eq!(of("{}", EngineKind::Mysql).acknowledge, Acknowledge::Memory);
         assert_eq!(of(r#"{"acknowledge": "disk"}"#, EngineKind::Mariadb).acknowledge, Acknowledge::Disk);
         assert_eq!(of(r#"{"lease_ms": 1000}"#, EngineKind::Postgres), Settings::fast());
+    }
+
+    #[test]
+    fn only_a_new_cluster_gets_flow_control_by_default() {
+        assert_eq!(of("{}", EngineKind::Mariadb).max_backlog_ms, DEFAULT_BACKLOG_MS);
+        assert_eq!(of(r#"{"max_backlog_ms": 0}"#, EngineKind::Mysql).max_backlog_ms, 0);
+        assert_eq!(serde_json::from_str::<Settings>("{}").expect("settings").max_backlog_ms, 0);
     }
 
     #[test]

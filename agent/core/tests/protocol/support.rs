@@ -52,6 +52,7 @@ pub(crate) fn facts(count: u64) -> ServerFacts {
         error: String::new(),
         lag_ms: 0,
         unapplied: None,
+        unapplied_bytes: None,
         open: true,
         waits_at: None,
         outdated: false,

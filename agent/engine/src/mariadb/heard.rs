@@ -58,6 +58,7 @@ impl Mariadb {
             receives,
             lag_ms: if applied { 0 } else { channel.behind_seconds.unwrap_or(0).max(1) * 1000 },
             unapplied: (channel.delay_seconds == 0).then(|| state::short_of(&now.slave_pos, &channel.received)),
+            unapplied_bytes: channel.unapplied_bytes.filter(|_| channel.delay_seconds == 0 && !applied),
             error: match channel.error() {
                 none if none.is_empty() && channel.connected() && !channel.applier => "the applier does not run".to_owned(),
                 error => error,

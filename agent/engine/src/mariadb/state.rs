@@ -81,6 +81,7 @@ pub(super) struct Channel {
     pub(super) heartbeats: u64,
     pub(super) behind_seconds: Option<u64>,
     pub(super) delay_seconds: u64,
+    pub(super) unapplied_bytes: Option<u64>,
 }
 
 /// A list of GTIDs.
@@ -220,6 +221,7 @@ impl Channel {
             heartbeats: row.number("Slave_received_heartbeats").unwrap_or(0),
             behind_seconds: row.number("Seconds_Behind_Master"),
             delay_seconds: row.number("SQL_Delay").unwrap_or(0),
+            unapplied_bytes: crate::my_relay::unapplied_bytes(row, "Master"),
         }
     }
 

@@ -285,6 +285,7 @@ impl Channel {
             receives: self.receives,
             lag_ms: if self.drained(executed) { 0 } else { self.applied_age_ms },
             unapplied: (self.delay_s == 0).then(|| self.received.count_missing_in(executed)),
+            unapplied_bytes: None,
             error: error.to_owned(),
             diverged: self.diverged(),
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use regent_core::Position;
+use regent_core::position::Lsn;
 use tokio::time::Instant;
 
 use super::inquiry::Verdict;
@@ -85,6 +86,7 @@ impl Postgres {
                 .map_or_else(|| to_u64(silent), |ms| ms.max(0.0) as u64),
             lag_ms: row.parse::<f64>("lag_ms").map_or(0, |ms| ms.max(0.0) as u64),
             unapplied: None,
+            unapplied_bytes: Some(unreplayed_bytes(row)),
             error,
             diverged: diverged.is_some(),
         }
@@ -99,6 +101,15 @@ impl Memory {
         self.paused = paused.then(|| self.paused.unwrap_or_else(Instant::now));
         self.paused.is_some_and(|since| since.elapsed() >= STEADY)
     }
+}
+
+fn unreplayed_bytes(row: &Row) -> u64 {
+    // A replay that waits for WAL has only the beginning of a record left.
+    if row.text("startup_wait") == "RecoveryWalStream" {
+        return 0;
+    }
+    let lsn = |column| row.parse::<Lsn>(column).unwrap_or_default().0;
+    lsn("received").saturating_sub(lsn("replayed"))
 }
 
 fn to_u64(ms: u128) -> u64 {

@@ -104,7 +104,7 @@ impl Runtime {
             generation: 1,
             engine: self.config.engine,
         };
-        let (settings, members) = (self.config.settings.of(self.config.engine), self.config.member_infos());
+        let (settings, members) = (self.config.settings.at_bootstrap(self.config.engine), self.config.member_infos());
         let command = match (self.config.move_in.as_ref().filter(|move_in| move_in.is_primary()), &self.shared.outside) {
             (None, _) => Command::Create { created, settings, members },
             (Some(_), Some(_)) => Command::CreateStandby { created, settings, members },

@@ -123,6 +123,7 @@ impl World {
             // What is applied is on disk.
             lag_ms: if server.data.synced < server.data.history.len() { 1000 } else { 0 },
             unapplied: None,
+            unapplied_bytes: None,
             waits_at: process.filter(|process| !process.waiting.is_empty()).map(|_| server.data.position.to_string()),
             open: process.is_some_and(|process| process.open),
             outdated: false,
