@@ -56,6 +56,7 @@ impl Coordinator {
             quorum_age_ms: None,
             primary_holds: self.primary_position().cloned(),
             service_pending: primary.is_some_and(|report| report.service_pending),
+            successor_soon: self.successor_soon(now),
         }
     }
 

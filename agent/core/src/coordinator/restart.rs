@@ -2,21 +2,37 @@
 
 use std::time::Duration;
 
-use super::choice::ahead;
+use super::choice::{ahead, enough};
 use super::{Candidate, Coordinator};
 use crate::ids::MemberId;
 use crate::message::ServerStatus;
-use crate::state::AppointReason;
+use crate::state::{AppointReason, Phase};
 use crate::time::Clocks;
 
 /// A switchover's target has this time to take over; then the old primary is appointed again.
 const ROLLBACK_PATIENCE: Duration = Duration::from_secs(2);
 /// A former primary is restarted in place at once if no replica can follow it; before that, replicas have this time.
 const RESTART_PATIENCE: Duration = Duration::from_millis(500);
+/// With a longer estimated apply time, restarting the former primary is quicker than waiting for a replica.
+const WORTH_WAITING_MS: u64 = 10_000;
+/// The former primary restarts after this, whatever the estimate.
+const LONGEST_WAIT: Duration = Duration::from_secs(20);
 
 // === impl Coordinator ===
 
 impl Coordinator {
+    /// Whether a replica is about to serve. A former primary that restarted before would commit the unacknowledged end of its binlog
+    /// during crash recovery, and would need a reclone.
+    pub(super) fn successor_soon(&self, now: Clocks) -> bool {
+        let Some(replacement) = &self.replacement else {
+            return self.state.phase_of(self.state.epoch) == Some(&Phase::Appointed);
+        };
+        let is_quick = |id| self.fresh_report(now, id).is_some_and(|report| report.apply_ms.unwrap_or(0) <= WORTH_WAITING_MS);
+        let comes = |id: &MemberId| self.state.is_candidate(*id) && replacement.applies(*id) && is_quick(*id);
+        let answered = replacement.counted();
+        enough(&self.state, &answered) && answered.iter().any(comes) && now.at_least_since(replacement.began) < LONGEST_WAIT
+    }
+
     /// Whether the former primary is rather appointed again than `chosen`, for a bounded time:
     /// * anti-flapping: it was appointed a moment ago;
     /// * a switchover was to end at another member;

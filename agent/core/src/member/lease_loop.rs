@@ -61,10 +61,13 @@ impl Member {
                 self.sync.peers(now, peers, &self.state.settings);
                 self.watch_backlog(now);
             }
-            RenewReply::Noted { primary_holds, service_pending, .. } => {
+            RenewReply::Noted { primary_holds, service_pending, successor_soon, .. } => {
                 self.primary_held = primary_holds.map(|position| (now, position));
                 if service_pending {
                     self.extend_drain(now);
+                }
+                if successor_soon {
+                    self.await_successor(now);
                 }
             }
             RenewReply::Denied { .. } => {}

@@ -9,7 +9,7 @@ use crate::time::{Clocks, Deadline};
 
 /// A server that ran for less than this did not stay up.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// So long a former primary waits for its successor to serve. A busy replica has more than a second's work to apply before it does.
+/// So long a former primary waits for its successor to serve. The leader extends it while a replica applies its backlog.
 const SUCCESSOR: Duration = Duration::from_secs(3);
 
 // === impl Member ===
@@ -67,6 +67,13 @@ impl Member {
             _ => {
                 self.came_up(now, What::Found);
             }
+        }
+    }
+
+    /// A former primary that still waits for its successor waits longer.
+    pub(super) fn await_successor(&mut self, now: Clocks) {
+        if self.expects_successor(now) {
+            self.starts.successor_by = Some(now.plus(SUCCESSOR));
         }
     }
 

@@ -50,6 +50,9 @@ pub enum RenewReply {
         /// The primary's [`Report::service_pending`].
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         service_pending: bool,
+        /// A replica is about to serve, so the former primary should not restart yet.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        successor_soon: bool,
     },
     /// No lease.
     Denied {

@@ -115,6 +115,7 @@ fn a_replica_that_had_applied_everything_a_moment_ago_is_not_minutes_behind_what
             quorum_age_ms: None,
             primary_holds,
             service_pending: false,
+            successor_soon: false,
         }));
         let receiver = Some(Receiver { connected, silent_ms: 0, receives: false });
         let facts = ServerFacts { writable: false, receiver, lag_ms, ..facts(held) };
