@@ -17,8 +17,8 @@ mod report;
 use serde::{Deserialize, Serialize};
 
 pub use join::{Join, JoinReply};
-pub(crate) use news::UNHEALTHY;
 pub use news::{Announce, Notice, NoticeKind};
+pub(crate) use news::{STALLED, UNHEALTHY};
 pub use order::{Answer, FrozenAnswer, Order, Unfit};
 pub use renew::{PeerSummary, Renew, RenewReply};
 pub use report::{Memory, Receiver, Report, Role, ServerStatus};

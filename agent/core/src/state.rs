@@ -389,7 +389,7 @@ impl ClusterState {
     #[must_use]
     pub fn health_patience(&self, age: Duration) -> Duration {
         let budget = Duration::from_millis(self.settings.health_budget_ms);
-        if self.sync.mode != SyncMode::Degraded && self.databases().count() > 1 {
+        if self.can_fail_over() {
             let in_vain = self.newest_appointment().map_or(0, |entry| entry.in_vain);
             let patience = budget * (2 << in_vain.min(3));
             let new = in_vain > 0 && age <= budget * NEW + patience;
@@ -397,6 +397,15 @@ impl ClusterState {
         }
         let in_vain = self.history.iter().rev().take_while(|entry| entry.why.starts_with(UNHEALTHY)).count();
         budget * (4 << in_vain.min(2))
+    }
+
+    /// [`Self::health_patience`] without the back-off, which is meant for overload: for a server that makes no progress at all.
+    pub(crate) fn stall_patience(&self) -> Duration {
+        Duration::from_millis(self.settings.health_budget_ms) * if self.can_fail_over() { 1 } else { 4 }
+    }
+
+    fn can_fail_over(&self) -> bool {
+        self.sync.mode != SyncMode::Degraded && self.databases().count() > 1
     }
 
     /// What [`HistoryEntry::in_vain`] will be if the primary ends `age` after its appointment. Only a sick one counts; a busy machine has

@@ -5,6 +5,8 @@
 //!   a probe is late ─► the supervisor looks at the server's threads ─► a crowd: the member is told, probes wait longer
 //!                      again and again, until there has been none for two health budgets
 //! ```
+//!
+//! A server that has not run at all between two looks is not overloaded, and gets no more time.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -60,11 +62,15 @@ impl Prober {
         let crowd = &self.shared.crowd;
         loop {
             crowd.late.notified().await;
-            let mut without = 0;
+            let (mut without, mut last_mark) = (0, None);
             while without < LOOKS {
                 without += 1;
+                let (is_crowded, mark) = self.server_activity().await.unwrap_or_default();
+                if std::mem::replace(&mut last_mark, mark) == mark && mark.is_some() {
+                    self.shared.send(Event::Member(Box::new(Input::Stalled))).await;
+                }
                 // Readers may be a crowd while writers wait for a disk.
-                if self.disk_works() && self.sees_crowd().await {
+                if self.disk_works() && is_crowded {
                     without = 0;
                     self.shared.send(Event::Member(Box::new(Input::Crowded))).await;
                     if !crowd.is_there.swap(true, Ordering::Relaxed) {
@@ -79,10 +85,13 @@ impl Prober {
         }
     }
 
-    async fn sees_crowd(&self) -> bool {
+    /// The fields of [`Done::Crowd`], if the supervisor reports them.
+    async fn server_activity(&self) -> Option<(bool, Option<u64>)> {
         let ask = async |what| self.shared.host().ask(what, self.usual_deadline()).await;
-        let hello = ask(Ask::hello()).await;
-        matches!(hello, Ok(Done::Hello(hello)) if hello.sees_crowds)
-            && ask(Ask::Crowd).await == Ok(Done::Crowd { is_there: true })
+        if !matches!(ask(Ask::hello()).await, Ok(Done::Hello(hello)) if hello.sees_crowds) {
+            return None;
+        }
+        let Ok(Done::Crowd { is_there, idle_mark }) = ask(Ask::Crowd).await else { return None };
+        Some((is_there, idle_mark))
     }
 }

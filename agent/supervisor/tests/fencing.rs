@@ -300,7 +300,11 @@ fn threads_that_stand_in_line_for_the_processors_are_a_crowd_and_those_that_slee
         let mut agent = world.agent();
         agent.start();
         agent.wait_for_line(&world, "ready");
-        wait_for(work, || agent.ask(Ask::Crowd) == Ok(Done::Crowd { is_there }));
+        wait_for(work, || {
+            let Ok(Done::Crowd { is_there: seen, idle_mark }) = agent.ask(Ask::Crowd) else { return false };
+            let is_stalled = idle_mark.is_some() && agent.ask(Ask::Crowd) == Ok(Done::Crowd { is_there: seen, idle_mark });
+            (seen, is_stalled) == (is_there, !is_there)
+        });
         assert!(matches!(agent.ask(Ask::Kill), Ok(Done::Stopped(Some(_)))));
     }
 }

@@ -88,6 +88,8 @@ pub enum Input {
     },
     /// The server's threads stand in line for the processors, and its disk works: probes that are late say little.
     Crowded,
+    /// No thread of the server has run for a while: it is stopped, not overloaded.
+    Stalled,
     /// The receiver is to be set up anew, for its password has changed.
     FollowAnew,
     /// The replicas that are attached to the serving server.

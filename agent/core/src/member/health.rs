@@ -27,6 +27,8 @@ pub struct Health {
     failing: BTreeMap<ProbeKind, Failing>,
     /// When the server's threads were last seen to wait for processors, and the health budget.
     crowded: Option<(Clocks, Duration)>,
+    /// When the server was last seen to make no progress.
+    stalled: Option<Clocks>,
 }
 
 #[derive(Clone, Debug)]
@@ -46,7 +48,17 @@ impl Health {
 
     /// Notes that the server is busy, rather than hanging.
     pub fn crowded(&mut self, now: Clocks, budget: Duration) {
-        self.crowded = Some((now, budget));
+        (self.crowded, self.stalled) = (Some((now, budget)), None);
+    }
+
+    /// Notes that the server makes no progress at all.
+    pub(super) fn stalled(&mut self, now: Clocks) {
+        (self.crowded, self.stalled) = (None, Some(now));
+    }
+
+    /// Whether that was seen within the last `budget`.
+    pub(super) fn is_stalled(&self, now: Clocks, budget: Duration) -> bool {
+        self.stalled.is_some_and(|at| now.at_most_since(at) <= budget)
     }
 
     /// How long probes may fail because of a crowd; `None` while there is none.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Goal, Member, Output, ProbeKind, Server, What};
 use crate::ids::EngineKind;
-use crate::message::UNHEALTHY;
+use crate::message::{STALLED, UNHEALTHY};
 use crate::state::{Applied, Command, Phase};
 use crate::time::Clocks;
 
@@ -115,7 +115,9 @@ impl Member {
         if self.state.paused || self.supervisor.is_none() || closed {
             return;
         }
+        let is_stalled = self.health.is_stalled(now, budget);
         let patience = match &self.server {
+            Server::Up(What::Serving(_)) if is_stalled => self.state.stall_patience(),
             Server::Up(What::Serving(_)) => self.state.health_patience(self.age(now)),
             Server::Up(What::Following { .. } | What::Found | What::Detached | What::Frozen(..)) if self.op.is_none() => {
                 (budget * REPLICA_PATIENCE).max(self.state.health_patience(Duration::ZERO))
@@ -123,7 +125,8 @@ impl Member {
             _ => return,
         };
         if let Some(reason) = self.health.overdue(now, patience) {
-            self.doom(&format!("{UNHEALTHY}: {reason}"));
+            let kind = if is_stalled { STALLED } else { UNHEALTHY };
+            self.doom(&format!("{kind}: {reason}"));
         }
     }
 }

@@ -40,6 +40,7 @@ impl Member {
             }
             Input::Probed { kind, took, error } => self.probed(now, kind, took, error),
             Input::Crowded => self.health.crowded(now, Duration::from_millis(self.state.settings.health_budget_ms)),
+            Input::Stalled => self.health.stalled(now),
             Input::Attached(replicas) => self.sync.attached(now, replicas),
             Input::Persisted { seq } => {
                 self.persisted = self.persisted.max(seq);

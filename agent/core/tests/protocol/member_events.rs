@@ -16,7 +16,7 @@ use super::support::{
 
 variants!(INPUTS, input_name, Input: Tick State SupervisorUp SupervisorDown Dying Exited NotRunning Order OpDone Serves SyncOpDone Armed
     Status Probed Attached Persisted Renewed Leader Proposed Leave Reinit Unusable Differs
-    FollowAnew Crowded);
+    FollowAnew Crowded Stalled);
 variants!(OUTPUTS, output_name, Output: Persist Op Supersede SyncOp Arm Disarm Kill Renew Notice Answer Propose Announce Done);
 variants!(ORDERS, order_name, Order: Freeze Follow Promote Initialise Demote);
 
@@ -340,6 +340,18 @@ const ROWS: &[Row] = &[
             let runs = regent_core::message::ServerStatus::Running;
             matches!(output, Output::Renew(renew) if renew.lease_for.is_some() && renew.report.server == runs)
         },
+    },
+    Row {
+        what: "a primary that makes no progress gets no overload back-off",
+        given: || {
+            let (mut b, mut state) = (promoted(), serving());
+            let after_overload = regent_core::state::Appointment { in_vain: 3, ..appointment(&state, B, 9, &[B, C]) };
+            state.apply(regent_core::state::Command::Appoint(after_overload));
+            b.step(Input::State(std::sync::Arc::new(state)));
+            b.step(Input::Probed { kind: ProbeKind::Kept, took: Duration::from_millis(550), error: Some("timeout".to_owned()) });
+            (b, Input::Stalled)
+        },
+        then: |output| matches!(output, Output::Kill { reason } if reason.contains("no progress")),
     },
     Row {
         what: "a new primary lets in whom its predecessor may have locked out",

@@ -80,7 +80,9 @@ impl Daemon {
                 Ok(Some(Done::Ok))
             }
             Ask::Listen => self.running().map(|server| Some(Done::Said { words: server.tail.text() })),
-            Ask::Crowd => self.running().map(|server| Some(Done::Crowd { is_there: crate::crowd::is_there(server.pid) })),
+            Ask::Crowd => self.running().map(|server| {
+                Some(Done::Crowd { is_there: crate::crowd::is_there(server.pid), idle_mark: crate::crowd::idle_mark(server.pid) })
+            }),
             Ask::Exit => self.exit(ticket),
         }
     }

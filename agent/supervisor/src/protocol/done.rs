@@ -95,6 +95,9 @@ pub enum Done {
     Crowd {
         /// At this instant.
         is_there: bool,
+        /// Set while nothing of the server runs. The same number twice: it has made no progress. Older supervisors never set it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        idle_mark: Option<u64>,
     },
     /// To `Run(TakeIn)`: there is nothing to take in.
     Absent,
