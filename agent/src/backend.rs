@@ -17,6 +17,7 @@ use regent_core::settings::Acknowledge;
 use regent_core::state::{Applied, Command};
 use regent_core::view::{ClusterView, MemberView, SiteView};
 use regent_core::{MemberId, Settings};
+use regent_engine::Engine;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -26,6 +27,7 @@ use crate::archive;
 use crate::clock;
 use crate::config::Config;
 use crate::logs::LogControl;
+use crate::runtime::preflight::Preflight;
 use crate::runtime::{Event, Shared, cut, logical, people, restoring};
 
 /// A change is agreed on within this, or its outcome is unknown.
@@ -44,6 +46,7 @@ pub(crate) const ALIVE: Duration = Duration::from_secs(5);
 /// The agent at work, for its API.
 pub(crate) struct AgentBackend {
     shared: Arc<Shared>,
+    preflight: Preflight,
     logs: LogControl,
 }
 
@@ -82,8 +85,8 @@ fn heard(view: &ClusterView, leader: MemberId) -> bool {
 // === impl AgentBackend ===
 
 impl AgentBackend {
-    pub(crate) fn new(shared: Arc<Shared>, logs: LogControl) -> Self {
-        Self { shared, logs }
+    pub(crate) fn new(shared: Arc<Shared>, engine: Option<Arc<dyn Engine>>, logs: LogControl) -> Self {
+        Self { preflight: Preflight { shared: Arc::clone(&shared), engine }, shared, logs }
     }
 
     /// The agent's own view, made for this question; the last one if its loop does not answer in time.

@@ -35,6 +35,7 @@ mod ops;
 mod origins;
 mod passwords;
 pub(crate) mod people;
+pub(crate) mod preflight;
 mod probes;
 mod react;
 mod renewal;

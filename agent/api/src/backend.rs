@@ -221,6 +221,9 @@ pub enum ActError {
     /// The state of the cluster does not allow it; HTTP 409.
     #[error("{0}")]
     Conflict(String),
+    /// The same, but the cause may pass; HTTP 409 with `"retry": true`.
+    #[error("{0}")]
+    NotReady(String),
     /// It makes no sense as it was asked; HTTP 422.
     #[error("{0}")]
     Invalid(String),

@@ -242,6 +242,7 @@ impl Handler {
 fn act_error(error: &ActError) -> Reply {
     let status = match error {
         ActError::Conflict(_) => StatusCode::CONFLICT,
+        ActError::NotReady(reason) => return json_reply(StatusCode::CONFLICT, &json!({ "error": reason, "retry": true })),
         ActError::Invalid(_) => StatusCode::UNPROCESSABLE_ENTITY,
         ActError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
         ActError::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,

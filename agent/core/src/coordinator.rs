@@ -29,6 +29,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use choice::enough;
 pub use choice::{Candidate, Verdict, choose};
 pub use events::{Input, Output};
 pub(crate) use replacement::Replacement;

@@ -35,6 +35,7 @@ pub mod membership;
 pub mod message;
 pub mod pace;
 pub mod position;
+pub mod preflight;
 pub mod server_settings;
 pub mod server_tls;
 pub mod settings;

@@ -43,6 +43,8 @@ pub enum PeerRequest {
     Announce(Announce),
     /// Why a switchover would not succeed; for the leader.
     SwitchoverObstacle(Option<MemberId>),
+    /// A check before a switchover. An agent that does not know it answers 400.
+    Preflight(crate::preflight::Check),
     /// Remove this member, or say what stands against it; for the leader.
     Retire {
         /// Whom.
@@ -85,6 +87,8 @@ pub enum PeerReply {
     Applied(Applied),
     /// To `SwitchoverObstacle` and `Retire`.
     Obstacle(Option<String>),
+    /// To `Preflight`.
+    Preflight(crate::preflight::Readiness),
     /// To `Join`.
     Join(JoinReply),
     /// To `MemberStatus`.

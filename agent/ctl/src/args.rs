@@ -76,7 +76,10 @@ pub(crate) enum Command {
         #[arg(long, short = 'n', default_value = "1s", value_parser = duration)]
         interval: Duration,
     },
-    /// Planned change of primary; waits for its end.
+    /// Planned change of primary. Waits for replicas to catch up while writes continue.
+    #[command(
+        after_help = "Examples:\n  regentctl switchover --dry-run --wait 1s   # is anything in the way?\n  regentctl switchover --to m2 --wait 10m"
+    )]
     Switchover(Change),
     /// A switchover; with --allow-data-loss the appointment of a member that may lack acknowledged writes. Waits for its end.
     Failover {
@@ -184,7 +187,7 @@ pub(crate) struct Change {
     /// To whom: name or id; the best candidate where nobody is named.
     #[arg(long)]
     pub(crate) to: Option<String>,
-    /// Even if a replica cannot follow the new primary, for its server is older.
+    /// Do not wait for replicas or long writes, and accept a replica that is too old to follow. Writes may stall; none is lost.
     #[arg(long)]
     pub(crate) force: bool,
     /// Check only, and say what would be done.
@@ -193,7 +196,7 @@ pub(crate) struct Change {
     /// Do not ask.
     #[arg(long, short)]
     pub(crate) yes: bool,
-    /// How long to wait for the end.
+    /// How long to wait for replicas to catch up, and then for the result.
     #[arg(long, default_value = "60s", value_parser = duration)]
     pub(crate) wait: Duration,
 }

@@ -186,20 +186,47 @@ async fn appoint(
 ) -> Result<(), Failure> {
     let before = client.cluster().await?;
     if change.dry_run {
-        let plan = client.change(Method::POST, path, body).await?;
+        let plan = send_when_ready(client, (what, path), body, &before, change.wait).await?;
         return crate::print(output, &plan, || plan["message"].as_str().map_or_else(|| plan.to_string(), str::to_owned));
     }
     let from = before.primary.map_or_else(|| "nobody".to_owned(), |primary| name(&before, primary));
     let to = change.to.as_deref().unwrap_or("the best candidate");
     let loss = if body["allow_data_loss"] == true { " Acknowledged writes may be lost." } else { "" };
     confirm(change.yes, &format!("{} of {} from {from} to {to}?{loss}", capital(what), before.name))?;
-    client.change(Method::POST, path, body).await?;
+    send_when_ready(client, (what, path), body, &before, change.wait).await?;
     let (view, entry) = wait(client, what, &before, change.wait).await?;
     let missed = missed(what, change, (&before, &view), &entry);
     if missed.is_none() || output == Output::Json {
         crate::print(output, &entry, || summary(what, &view, &entry))?;
     }
     missed.map_or(Ok(()), |why| Err(Failure::Refused(why)))
+}
+
+/// Repeats the request while a replica catches up or a lock is held. Nothing is pending in between, so Ctrl-C cancels it.
+async fn send_when_ready(
+    client: &Client,
+    (what, path): (&str, &str),
+    body: &Value,
+    before: &ClusterView,
+    limit: Duration,
+) -> Result<Value, Failure> {
+    let (patient, began) = (client.patient(ANSWERED), Instant::now());
+    loop {
+        let blocker = match patient.change(Method::POST, path, body).await {
+            Err(Failure::NotReady(blocker)) => blocker,
+            answer => return answer,
+        };
+        if began.elapsed() >= limit {
+            return Err(Failure::Refused(format!(
+                "the {what} would stall writes: {blocker}. Nothing was changed. Remove the cause, or allow more time with --wait"
+            )));
+        }
+        eprintln!("waiting for {} s, writes continue: {blocker}", began.elapsed().as_secs());
+        sleep(LOOK).await;
+        if client.cluster().await?.epoch > before.epoch {
+            return Err(Failure::Refused(format!("the primary changed while the {what} waited: see 'regentctl list'")));
+        }
+    }
 }
 
 /// Why the change, though somebody serves, is not what was asked for.

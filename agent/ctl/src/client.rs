@@ -227,6 +227,7 @@ fn answer(status: StatusCode, value: Value) -> Result<Value, Failure> {
     match status.as_u16() {
         200..=299 => Ok(value),
         401 | 403 => Err(Failure::Denied(why())),
+        409 if value["retry"] == true => Err(Failure::NotReady(why())),
         504 => Err(Failure::Unknown(why())),
         _ => Err(Failure::Refused(why())),
     }

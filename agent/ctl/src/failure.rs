@@ -6,6 +6,9 @@ pub(crate) enum Failure {
     /// The cluster refused, or rolled back.
     #[error("{0}")]
     Refused(String),
+    /// The cluster refused for a cause that may pass.
+    #[error("{0}")]
+    NotReady(String),
     /// Wrong usage or configuration.
     #[error("{0}")]
     Usage(String),
@@ -26,7 +29,7 @@ impl Failure {
     /// Exit code, as `--help` lists them.
     pub(crate) fn code(&self) -> u8 {
         match self {
-            Self::Refused(_) => 1,
+            Self::Refused(_) | Self::NotReady(_) => 1,
             Self::Usage(_) => 2,
             Self::Unreachable(_) => 3,
             Self::Denied(_) => 4,

@@ -19,6 +19,7 @@ pub mod host;
 mod kept_log;
 pub mod mariadb;
 mod my_alone;
+mod my_blockers;
 mod my_brake;
 mod my_clients;
 mod my_counts;
@@ -403,6 +404,18 @@ pub trait Engine: Send + Sync {
     /// # Errors
     /// As [`Engine::status`]; to be repeated.
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError>;
+
+    /// What [`Engine::demote`] would wait for now.
+    ///
+    /// # Errors
+    /// As [`Engine::status`].
+    async fn writers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError>;
+
+    /// The client sessions that probably keep this replica from applying; empty when it waits for none.
+    ///
+    /// # Errors
+    /// As [`Engine::status`].
+    async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError>;
 
     // === the sync set, on the serving primary ===
 

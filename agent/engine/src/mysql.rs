@@ -56,9 +56,11 @@ use crate::examine::Heritage;
 use crate::host::Host;
 use crate::my_session::{Call, Kept, Lease, Target};
 use crate::renewal::{self, Renewal};
-use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream};
+use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
 use crate::wire::{self, Shown, Wire};
-use crate::{Engine, READ_LOG, my_brake, my_clients, my_events, my_homes, my_kept_log, my_lock, my_places, my_tls, types};
+use crate::{
+    Engine, READ_LOG, my_blockers, my_brake, my_clients, my_events, my_homes, my_kept_log, my_lock, my_places, my_tls, types,
+};
 
 /// For starting the applier after a restart.
 const BEGIN_TO_APPLY: Duration = Duration::from_secs(10);
@@ -326,6 +328,14 @@ impl Engine for Mysql {
 
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
         my_clients::close_remote(EngineKind::Mysql, &self.control, deadline).await
+    }
+
+    async fn writers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError> {
+        my_blockers::writers(EngineKind::Mysql, &self.status, deadline).await
+    }
+
+    async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
+        my_blockers::of_replay(EngineKind::Mysql, &self.status, deadline).await
     }
 
     async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {

@@ -76,7 +76,7 @@ use crate::error::{EngineError, Fault};
 use crate::examine::Heritage;
 use crate::host::Host;
 use crate::renewal::Renewal;
-use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream};
+use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
 use crate::wire::{self, Certificate, Shown, Wire};
 
 pub use archiving::Archiving;
@@ -419,6 +419,15 @@ impl Engine for Postgres {
 
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
         self.close_remote_clients(Call::new("close client sessions", deadline)).await
+    }
+
+    /// A fast shutdown waits for no statement or lock.
+    async fn writers(&self, _deadline: Duration) -> Result<Vec<Writer>, EngineError> {
+        Ok(Vec::new())
+    }
+
+    async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
+        self.replay_blockers_now(Call::new("find what blocks replay", deadline)).await
     }
 
     fn note_room(&self, free_bytes: u64) {

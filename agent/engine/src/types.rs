@@ -110,6 +110,17 @@ pub struct Attached {
     pub seeks: bool,
 }
 
+/// A statement or table lock for which a demotion would wait.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Writer {
+    /// The same for as long as this statement or lock lasts.
+    pub key: String,
+    /// Whether it is a table lock, or has run for a second.
+    pub is_lasting: bool,
+    /// For people. It never contains statement text, which may hold users' data.
+    pub description: String,
+}
+
 /// How a demotion ended.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Demoted {
@@ -134,6 +145,17 @@ pub struct Donor {
     pub keeps_log: bool,
     /// A FIFO from which its donation is read, where [`crate::Engine::donation`] says that there is one.
     pub stream: Option<std::path::PathBuf>,
+}
+
+// === impl Status ===
+
+impl Status {
+    /// The [`Position::amount`] that a replica has applied; `None` if it does not replicate, or is delayed on purpose.
+    #[must_use]
+    pub fn applied(&self) -> Option<u64> {
+        let receiver = self.receiver.as_ref()?;
+        Some(self.position.amount().saturating_sub(receiver.unapplied.or(receiver.unapplied_bytes)?))
+    }
 }
 
 // === impl Upstream ===

@@ -42,13 +42,23 @@ impl AgentBackend {
         }
     }
 
-    /// The leader knows replicas by reports: one that has just come back looks unfit for a moment. It may be another one by then.
-    async fn lasting_obstacle(&self, to: Option<MemberId>) -> Result<Option<String>, ActError> {
+    /// Whether a switchover is allowed and, with `preflight`, whether it would be quick.
+    async fn check(&self, to: Option<MemberId>, preflight: bool) -> Result<(), ActError> {
+        if preflight && let Some(blocker) = self.preflight.blocker(to).await {
+            return Err(ActError::NotReady(blocker));
+        }
+        self.obstacle(to).await?.map_or(Ok(()), |obstacle| Err(ActError::Conflict(obstacle)))
+    }
+
+    /// The leader knows replicas by reports: one that has just come back or caught up looks unfit for a moment.
+    async fn check_patiently(&self, to: Option<MemberId>, preflight: bool) -> Result<(), ActError> {
         let until = Instant::now() + JUST_BACK;
+        let mut was_behind = false;
         loop {
-            let obstacle = self.obstacle(to).await;
-            if matches!(obstacle, Ok(None)) || Instant::now() >= until {
-                return obstacle;
+            match self.check(to, preflight).await {
+                Err(error) if Instant::now() < until => was_behind |= matches!(error, ActError::NotReady(_)),
+                Err(ActError::Conflict(obstacle)) if was_behind => return Err(ActError::NotReady(obstacle)),
+                checked => return checked,
             }
             sleep(Duration::from_millis(100)).await;
         }
@@ -72,9 +82,7 @@ impl AgentBackend {
         dry_run: bool,
     ) -> Result<Value, ActError> {
         self.epoch_for(take_over)?;
-        if let Some(obstacle) = self.lasting_obstacle(to).await? {
-            return Err(ActError::Conflict(obstacle));
-        }
+        self.check_patiently(to, !force).await?;
         if !force && let Some(behind) = self.told_cluster().await.left_behind(to) {
             return Err(ActError::Conflict(format!("{behind}, or say force")));
         }
@@ -120,9 +128,7 @@ impl AgentBackend {
             let names = older.join(", ");
             return Err(ActError::Conflict(format!("older agents know no other site: upgrade those of {names} first")));
         }
-        if let Some(obstacle) = self.lasting_obstacle(Some(MemberId::OUTSIDE)).await? {
-            return Err(ActError::Conflict(obstacle));
-        }
+        self.check_patiently(Some(MemberId::OUTSIDE), false).await?;
         if dry_run {
             return Ok(json!({ "dry_run": true, "message": "would stop all writes here", "epoch": state.epoch }));
         }

@@ -11,7 +11,7 @@ use regent_core::view::ClusterView;
 use regent_engine::Engine;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Event, Shared, copies, members, passwords};
+use super::{Event, Shared, copies, members, passwords, preflight};
 
 /// Answers other agents.
 pub(crate) struct Handler {
@@ -72,6 +72,7 @@ impl PeerHandler for Handler {
                 Some(obstacle) => PeerReply::Obstacle(obstacle),
                 None => PeerReply::NotLeader(self.leader()),
             },
+            PeerRequest::Preflight(check) => PeerReply::Preflight(preflight::answer(self.engine.as_deref(), check).await),
             PeerRequest::Retire { member, force, dry_run } => members::retire(&self.shared, member, force, dry_run).await,
             PeerRequest::Reinit => {
                 self.shared.reinit().await;

@@ -1,8 +1,11 @@
 //! What each event leads to.
 
+use std::sync::Arc;
+
 use regent_core::view::ProbeView;
 use regent_core::{coordinator, member};
 
+use super::preflight::Preflight;
 use super::{AnswerTo, Event, RenewTo, Runtime};
 use crate::clock;
 
@@ -57,7 +60,16 @@ impl Runtime {
                 };
                 let _gone = reply.send(obstacle);
             }
-            Event::Stop => self.member_step(member::Input::Leave { patience: self.config.hand_over_patience() }),
+            Event::Stop => self.leave(),
+        }
+    }
+
+    fn leave(&mut self) {
+        let patience = self.config.hand_over_patience();
+        if self.member.is_serving() {
+            tokio::spawn(Preflight { shared: Arc::clone(&self.shared), engine: self.engine.clone() }.leave(patience));
+        } else {
+            self.member_step(member::Input::Leave { patience });
         }
     }
 

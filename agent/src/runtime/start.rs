@@ -107,7 +107,7 @@ pub(crate) async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>,
         }
         Prober { shared: Arc::clone(&shared), engine: Arc::clone(engine), state: plain }.start();
     }
-    let backend = Arc::new(AtHome::new(AgentBackend::new(Arc::clone(&shared), logs)));
+    let backend = Arc::new(AtHome::new(AgentBackend::new(Arc::clone(&shared), engine.clone(), logs)));
     let api = {
         let _traffic = traffic.enter();
         let certificates = ApiCertificates::of_member(place.tls.clone(), consensus.state());

@@ -49,7 +49,7 @@ pub enum Verdict {
 /// Whether the answers of the sync set prove that nothing acknowledged is missing from their union: more than
 /// `members - required_acks` have answered, so at least one of any `required_acks` that acknowledged is among them.
 #[must_use]
-pub(super) fn enough(state: &ClusterState, answered: &BTreeSet<MemberId>) -> bool {
+pub(crate) fn enough(state: &ClusterState, answered: &BTreeSet<MemberId>) -> bool {
     let set = &state.sync.members;
     let counted = set.intersection(answered).count();
     state.sync.required_acks > 0 && counted + state.sync.required_acks as usize > set.len()

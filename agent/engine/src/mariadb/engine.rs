@@ -17,9 +17,9 @@ use crate::examine::Heritage;
 use crate::host::Host;
 use crate::my_session::{APPLY, Call};
 use crate::renewal::Renewal;
-use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream};
+use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
 use crate::wire::{self, Certificate, Shown, Wire};
-use crate::{Engine, my_clients, my_kept_log, my_lock, my_tls};
+use crate::{Engine, my_blockers, my_clients, my_kept_log, my_lock, my_tls};
 
 #[async_trait]
 impl Engine for Mariadb {
@@ -211,6 +211,14 @@ impl Engine for Mariadb {
 
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
         my_clients::close_remote(EngineKind::Mariadb, &self.control, deadline).await
+    }
+
+    async fn writers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError> {
+        my_blockers::writers(EngineKind::Mariadb, &self.watch, deadline).await
+    }
+
+    async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
+        my_blockers::of_replay(EngineKind::Mariadb, &self.watch, deadline).await
     }
 
     async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {

@@ -6,6 +6,7 @@ use regent_core::Position;
 use regent_core::position::Lsn;
 use tokio::time::Instant;
 
+use super::drain::IS_CLIENT;
 use super::inquiry::Verdict;
 use super::session::{Call, Row};
 use super::wal::{self, Progress};
@@ -53,6 +54,23 @@ impl Postgres {
             waiting_commits: row.parse("waiting").unwrap_or(0),
             acknowledged: row.text("acknowledged").to_owned(),
         })
+    }
+
+    /// A lock conflict names its holder. For other recovery conflicts the oldest transactions are the suspects.
+    pub(super) async fn replay_blockers_now(&self, call: Call) -> Result<Vec<String>, EngineError> {
+        let sql = format!(
+            "SELECT startup_wait, format('session %s of %s@%s', pid, usename, coalesce(host(client_addr), 'localhost')) AS session \
+             FROM pg_stat_activity, (SELECT wait_event AS startup_wait, pg_blocking_pids(pid) AS holders \
+               FROM pg_stat_activity WHERE backend_type = 'startup') startup \
+             WHERE {IS_CLIENT} AND xact_start IS NOT NULL AND (pid = ANY (holders) OR cardinality(holders) = 0) \
+             ORDER BY xact_start LIMIT 3"
+        );
+        let rows = self.status.lock(call).await?.rows(&sql).await?;
+        Ok(rows
+            .iter()
+            .filter(|row| wal::is_held_up(row.text("startup_wait")))
+            .map(|row| row.text("session").to_owned())
+            .collect())
     }
 
     fn receiver_status(&self, row: &Row) -> ReceiverStatus {

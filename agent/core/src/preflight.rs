@@ -1,0 +1,71 @@
+//! The checks before a switchover. They run while writes continue, and change nothing.
+//!
+//! ```text
+//!   primary: could writes be stopped at once? ─► its position ─► replicas: is that applied within a second?
+//! ```
+//!
+//! Reports are too old for this: a bulk change may have committed since the last one. Safety does not depend on these checks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::coordinator::enough;
+use crate::state::SyncMode;
+use crate::{ClusterState, MemberId, Position};
+
+/// How long each check waits. A switchover that passes stalls writes for less than this.
+pub const LIMIT: Duration = Duration::from_secs(1);
+
+/// What a member is asked to check.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Check {
+    /// No statement or lock would delay the demotion.
+    Primary,
+    /// The replica applies this position of the primary.
+    Replica(Position),
+}
+
+/// The result of a [`Check`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Readiness {
+    /// It passed, and the server has this position.
+    Ready(Position),
+    /// What is in the way.
+    Blocked(String),
+}
+
+/// The replicas that a switchover to `to`, or to any candidate, may wait for. Empty when there is no such candidate.
+#[must_use]
+pub fn replicas(state: &ClusterState, to: Option<MemberId>) -> BTreeSet<MemberId> {
+    let mut replicas: BTreeSet<MemberId> = targets(state, to).collect();
+    if !replicas.is_empty() && state.sync.mode == SyncMode::Sync {
+        replicas.extend(&state.sync.members);
+    }
+    replicas
+}
+
+/// Why the switchover must wait, given the `blocked` among its [`replicas`]. A promotion needs a target, and the positions of enough
+/// of the sync set.
+#[must_use]
+pub fn blocker(state: &ClusterState, to: Option<MemberId>, blocked: &BTreeMap<MemberId, String>) -> Option<String> {
+    let mut ready = replicas(state, to);
+    ready.retain(|id| !blocked.contains_key(id));
+    let has_target = targets(state, to).any(|id| ready.contains(&id));
+    let passes = blocked.is_empty() || (has_target && (state.sync.mode != SyncMode::Sync || enough(state, &ready)));
+    (!passes).then(|| blocked.iter().map(|(id, reason)| describe(state, *id, reason)).collect::<Vec<_>>().join("; "))
+}
+
+/// A [`Readiness::Blocked`] reason with the name of its member.
+#[must_use]
+pub fn describe(state: &ClusterState, member: MemberId, reason: &str) -> String {
+    let name = state.members.get(&member).map(|info| info.name.clone()).filter(|name| !name.is_empty());
+    format!("{}: {reason}", name.unwrap_or_else(|| member.to_string()))
+}
+
+fn targets(state: &ClusterState, to: Option<MemberId>) -> impl Iterator<Item = MemberId> {
+    state.databases().map(|(id, _)| id).filter(move |id| state.is_candidate(*id) && to.is_none_or(|to| to == *id))
+}
