@@ -67,7 +67,7 @@ pub fn choose(
     let counted: BTreeSet<MemberId> = state.sync.members.intersection(&answered).copied().collect();
     let required: Vec<&Position> = match state.sync.mode {
         SyncMode::Degraded => {
-            let why = "degraded: only the member that served has everything that was acknowledged (or regentctl failover --allow-data-loss)";
+            let why = "degraded: only the member that served has everything that was acknowledged";
             return Verdict::Refuse(why.to_owned());
         }
         SyncMode::Outside => return Verdict::Refuse("a server outside takes the writes".to_owned()),
@@ -103,7 +103,7 @@ fn too_few(state: &ClusterState, answered: &BTreeSet<MemberId>, answers: &BTreeM
     };
     let missing: Vec<String> = state.sync.members.difference(answered).map(word).collect();
     format!(
-        "{} of {} members of the sync set have answered, more than {} are needed; missing: {} (or regentctl failover --allow-data-loss)",
+        "{} of {} members of the sync set have answered, more than {} are needed; missing: {}",
         state.sync.members.intersection(answered).count(),
         state.sync.members.len(),
         state.sync.members.len().saturating_sub(state.sync.required_acks as usize),
@@ -162,7 +162,7 @@ fn unfit(
         return Some("lacks what another member holds, which still applies it".to_owned());
     }
     let Some(base) = lost_base else {
-        return Some("nobody knows what the old primary held: start it, or regentctl failover --allow-data-loss".to_owned());
+        return Some("nobody knows what the old primary held".to_owned());
     };
     match candidate.position.missing_from(base) {
         None => Some("is on another history".to_owned()),

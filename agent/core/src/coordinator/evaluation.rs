@@ -66,14 +66,24 @@ impl Coordinator {
                 }
             }
             Verdict::Refuse(reason) => {
+                self.status = format!("nobody can be appointed: {reason}{}", self.remedy(now, replacement));
                 if let Some(replacement) = self.replacement.as_mut() {
-                    replacement.refusal.clone_from(&reason);
+                    replacement.refusal = reason;
                 }
-                self.status = format!("nobody can be appointed: {reason}");
                 let hurries = self.prefers_restart(now, None, None);
                 self.restart_in_place(now, lease_over, hurries);
             }
         }
+    }
+
+    /// What an operator can do when nobody can be promoted. Empty while the cluster may still recover by itself.
+    fn remedy(&self, now: Clocks, replacement: &Replacement) -> String {
+        let former = replacement.former;
+        let returns = self.fresh_report(now, former).is_some() && !self.is_late(now, replacement);
+        if returns || replacement.answers.keys().any(|id| replacement.applies(*id)) {
+            return String::new();
+        }
+        format!(". Starting {former} loses nothing. Only if its data are gone for good: regentctl failover --allow-data-loss")
     }
 
     /// Whether a member that may hold more than the others has been waited for long enough.
