@@ -12,6 +12,8 @@ mod commands;
 mod coordinator_events;
 #[path = "protocol/data.rs"]
 mod data;
+#[path = "protocol/draining.rs"]
+mod draining;
 #[path = "protocol/everyday.rs"]
 mod everyday;
 #[path = "protocol/forced.rs"]
@@ -30,6 +32,8 @@ mod memory;
 mod outside;
 #[path = "protocol/pace.rs"]
 mod pace;
+#[path = "protocol/preflight.rs"]
+mod preflight;
 #[path = "protocol/promises.rs"]
 mod promises;
 #[path = "protocol/replacing.rs"]

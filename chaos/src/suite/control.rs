@@ -8,7 +8,7 @@ use hyper::body::Bytes;
 use hyper::{Method, Request};
 use regent_core::MemberId;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::cluster::{Cluster, Member};
 use crate::http;
@@ -17,14 +17,27 @@ use crate::http;
 const DEADLINE: Duration = Duration::from_secs(10);
 /// Largest answer that is read, bytes.
 const ANSWER_MAX: usize = 64 << 10;
+/// The default of `regentctl switchover --wait`.
+const CATCH_UP: Duration = Duration::from_secs(60);
 
-/// Asks for a switchover, of any agent that answers.
+/// A refusal with `"retry": true`.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct NotReady(serde_json::Value);
+
+/// Asks for a switchover, of any agent that answers. Like `regentctl`, it waits for replicas to catch up.
 ///
 /// # Errors
 /// If none takes the order; with its words.
 pub async fn switch_over(cluster: &Cluster, to: Option<MemberId>) -> Result<()> {
     let body = serde_json::json!({ "to": to.map(|id| id.to_string()) }).to_string();
-    order(cluster, Method::POST, "/switchover", &body).await
+    let began = Instant::now();
+    loop {
+        match order(cluster, Method::POST, "/switchover", &body).await {
+            Err(error) if error.is::<NotReady>() && began.elapsed() < CATCH_UP => {}
+            answer => return answer,
+        }
+    }
 }
 
 /// Has the most advanced replica appointed, whatever it lacks.
@@ -75,6 +88,7 @@ async fn order(cluster: &Cluster, method: Method, path: &str, body: &str) -> Res
     for member in cluster.members() {
         match timeout(DEADLINE, send(member, method.clone(), path, token.trim(), body)).await {
             Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) if error.is::<NotReady>() => return Err(error),
             Ok(Err(error)) => last = format!("{}: {error:#}", member.name),
             Err(_) => last = format!("{}: no answer within {DEADLINE:?}", member.name),
         }
@@ -91,5 +105,9 @@ async fn send(member: &Member, method: Method, path: &str, token: &str, body: &s
         .header("authorization", format!("Bearer {token}"))
         .header("content-type", "application/json")
         .body(Full::new(Bytes::from(body.to_owned())))?;
-    http::exchange(stream, request, ANSWER_MAX).await?.done().map(drop)
+    let answer = http::exchange(stream, request, ANSWER_MAX).await?;
+    match serde_json::from_slice::<serde_json::Value>(&answer.body) {
+        Ok(body) if body["retry"] == true => Err(NotReady(body).into()),
+        _ => answer.done().map(drop),
+    }
 }

@@ -241,7 +241,8 @@ impl Reconciler {
         let known: Vec<(&str, &str)> =
             pods.iter().filter_map(|pod| Some((pod.metadata.name.as_deref()?, pod.metadata.uid.as_deref()?))).collect();
         let roles = View::roles(view, target, &known);
-        let mut doubts = false;
+        // A draining member becomes a replica in a few seconds.
+        let mut doubts = view.is_some_and(|view| view.members.iter().any(|member| member.draining));
         for pod in pods {
             let (Some(name), Some(uid)) = (pod.metadata.name.as_deref(), pod.metadata.uid.as_deref()) else { continue };
             let Some(role) = roles.get(name).copied() else { continue };

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use regent_core::coordinator::{Coordinator, Input, Output};
-use regent_core::message::{Answer, FrozenAnswer, Notice, NoticeKind, Unfit};
+use regent_core::message::{Answer, FrozenAnswer, Notice, NoticeKind, RenewReply, Unfit};
 use regent_core::state::{Applied, AppointReason, Command};
 use regent_core::{Ballot, ClusterState, Epoch, MemberId};
 
 use super::replacing::{appointments, freezes};
-use super::support::{A, B, C, at, frozen, position, serving};
+use super::support::{A, B, C, at, frozen, position, renew, serving};
 
 /// No lease is left by then.
 const DIES: u64 = 60_000;
@@ -63,4 +63,27 @@ fn a_forced_failover_waits_for_who_holds_more_and_not_for_ever() {
         assert_eq!(appointments(&failover.answer(1000, B, 12, Some(Unfit::Applies))), []);
         assert_eq!(appointments(&failover.answer(ms, B, 12, unfit)), [(wanted, AppointReason::Forced)]);
     }
+}
+
+#[test]
+fn the_former_primary_is_told_to_wait_unless_its_restart_would_be_quicker() {
+    for (ms, apply_ms, wanted) in [(5000, 4000, true), (5000, 60_000, false), (25_000, 4000, false)] {
+        let mut failover = Failover::of(serving());
+        failover.answer(ms, B, 12, Some(Unfit::Applies));
+        let mut renew = renew(B, false);
+        renew.report.apply_ms = Some(apply_ms);
+        let outputs = failover.coordinator.step(at(DIES + ms), Input::Renew { token: 1, renew });
+        let waits =
+            |output: &Output| matches!(output, Output::Reply { reply: RenewReply::Noted { successor_soon: true, .. }, .. });
+        assert_eq!(outputs.iter().any(waits), wanted, "{apply_ms} ms to apply, after {ms} ms");
+    }
+}
+
+#[test]
+fn data_loss_is_suggested_only_when_the_former_primary_is_gone() {
+    let mut coordinator = Failover::of(serving()).coordinator;
+    coordinator.step(at(DIES + 2), Input::Tick { wall_ms: 0 });
+    assert!(coordinator.status().contains("Starting m1 loses nothing"), "{}", coordinator.status());
+    coordinator.step(at(DIES + 3), Input::Renew { token: 1, renew: renew(A, false) });
+    assert!(!coordinator.status().contains("allow-data-loss"), "{}", coordinator.status());
 }

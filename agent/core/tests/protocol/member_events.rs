@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use regent_core::member::{Input, Op, OpOutcome, Output, ProbeKind, Record, ServerFacts, SyncOp};
 use regent_core::message::{Answer, NoticeKind, Order, Receiver};
-use regent_core::state::{Applied, Command, SyncMode};
+use regent_core::state::{Applied, Appointment, Command, SyncMode};
 use regent_core::{ClusterState, Deadline, Epoch, Nonce};
 
 use super::support::{
@@ -345,9 +345,9 @@ const ROWS: &[Row] = &[
         what: "a primary that makes no progress gets no overload back-off",
         given: || {
             let (mut b, mut state) = (promoted(), serving());
-            let after_overload = regent_core::state::Appointment { in_vain: 3, ..appointment(&state, B, 9, &[B, C]) };
-            state.apply(regent_core::state::Command::Appoint(after_overload));
-            b.step(Input::State(std::sync::Arc::new(state)));
+            let after_overload = Appointment { in_vain: 3, ..appointment(&state, B, 9, &[B, C]) };
+            state.apply(Command::Appoint(after_overload));
+            b.step(Input::State(Arc::new(state)));
             b.step(Input::Probed { kind: ProbeKind::Kept, took: Duration::from_millis(550), error: Some("timeout".to_owned()) });
             (b, Input::Stalled)
         },

@@ -1,0 +1,31 @@
+//! Which blocked replicas hold a switchover up.
+
+use std::collections::BTreeMap;
+
+use regent_core::preflight::{blocker, replicas};
+use regent_core::state::SyncMode;
+
+use super::support::{A, B, C, serving, set_members};
+
+#[test]
+fn a_replica_whose_position_the_promotion_needs_blocks_even_if_it_is_not_the_target() {
+    let blocked = BTreeMap::from([(C, "replay is blocked".to_owned())]);
+    assert_eq!(blocker(&serving(), Some(B), &blocked).as_deref(), Some("m3: replay is blocked"));
+    assert_eq!(blocker(&serving(), Some(B), &BTreeMap::new()), None);
+}
+
+#[test]
+fn one_ready_candidate_is_enough_without_synchronous_replication() {
+    let (mut state, blocked) = (serving(), BTreeMap::from([(C, "behind".to_owned())]));
+    state.sync.mode = SyncMode::Async;
+    assert_eq!(blocker(&state, None, &blocked), None);
+    assert!(blocker(&state, Some(C), &blocked).is_some());
+}
+
+#[test]
+fn nobody_waits_for_a_member_that_cannot_be_promoted() {
+    let mut state = serving();
+    set_members(&mut state, &[B]);
+    assert_eq!(replicas(&state, None), [B].into());
+    assert!(replicas(&state, Some(C)).is_empty() && replicas(&state, Some(A)).is_empty());
+}
