@@ -70,7 +70,7 @@ pub struct Options {
     /// All of them together write no more rows in a second than this; 0: as many as the primary takes.
     #[arg(long, value_name = "ROWS", default_value_t = 0)]
     pub rate: u32,
-    /// The cluster's setting of this name (MySQL, MariaDB).
+    /// The cluster's setting of this name (MySQL, MariaDB). 0 leaves the default of a new cluster.
     #[arg(long, default_value_t = 0)]
     pub max_backlog_ms: u64,
     /// Repeats all faults this often.

@@ -319,6 +319,18 @@ fn refusals_have_their_own_exit_codes() {
 }
 
 #[test]
+fn a_blocked_switchover_shows_progress_and_then_names_the_blocker_as_its_dry_run_does() {
+    let bench = Bench::new();
+    bench.fake.with(|world| world.refuse = Some(ActError::NotReady("db-2: replay is blocked".to_owned())));
+    for mode in ["--yes", "--dry-run"] {
+        let refused = bench.run(&["switchover", mode, "--wait", "2s"]);
+        let said = err(&refused);
+        assert_eq!(refused.status.code(), Some(1), "{said}");
+        assert!(said.contains("writes continue: db-2") && said.contains("blocked. Nothing was changed"), "{said}");
+    }
+}
+
+#[test]
 fn a_member_that_takes_the_request_and_stays_silent_leaves_the_outcome_unknown() {
     let bench = Bench::new();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("listen");
