@@ -42,7 +42,9 @@ impl Member {
             acknowledges: facts.map_or(running, |facts| facts.acknowledges),
             lag_ms: facts.filter(|_| running).map(|facts| self.lag_ms(now, facts)),
             unapplied: facts.filter(|_| running).and_then(|facts| facts.unapplied),
-            apply_ms: facts.and(self.apply_time.estimate()).map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+            apply_ms: facts
+                .and_then(|_| self.apply_time.estimate())
+                .map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
             origin: facts.map(|facts| facts.origin.clone()).unwrap_or_default(),
             system_id: facts.map(|facts| facts.system_id.clone()).unwrap_or_default(),
             version: self.version.clone(),
