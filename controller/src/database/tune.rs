@@ -3,6 +3,8 @@
 //! Only what the server's own defaults are too small for is said. A standby of PostgreSQL needs as many connections and workers as its
 //! primary: its agent sees to that while pods are replaced, and with less memory the old numbers stay.
 
+mod buffer_pool;
+
 use std::collections::BTreeMap;
 
 use super::kind::{DatabaseSpec, Engine};
@@ -33,20 +35,28 @@ pub struct Had {
 
 impl Tuned {
     /// What `spec` means: its own settings win. `storage` is the size that the volumes began with: one that grows restarts no server.
-    /// Neither does a newer version of this program: servers that `had` their settings without connections and workers get those when
-    /// something else of this is another.
+    /// Neither does a newer version of this program: servers keep the settings that an earlier version derived (`had`) until
+    /// their spec changes.
     #[must_use]
     pub fn of(spec: &DatabaseSpec, storage: &str, had: Option<&Had>) -> Self {
         let memory = bytes(&spec.memory).unwrap_or(2 * GIB);
         let mut first = derived(spec.engine, memory, bytes(storage).unwrap_or(10 * GIB));
+        let is_running =
+            |tuned: &Self| had.is_some_and(|had| had.settings == tuned.values && cores(&had.cpu) == cores(&spec.cpu));
         let plain = Self::with(spec, &first);
-        if had.is_some_and(|had| had.settings == plain.values && cores(&had.cpu) == cores(&spec.cpu)) {
-            return plain;
-        }
         first.extend(
             more(spec.engine, memory, cores(&spec.cpu)).into_iter().map(|(name, value, by)| (name, value.to_string(), by)),
         );
-        Self::with(spec, &first)
+        let mut tuned = Self::with(spec, &first);
+        if let Some(earlier) = [&plain, &tuned].into_iter().find(|earlier| is_running(earlier)) {
+            return earlier.clone();
+        }
+        if spec.engine == Engine::Mysql {
+            for (name, value) in buffer_pool::exact(buffer_pool::budget(memory), &spec.settings) {
+                tuned.note(name, value.to_string(), "memory");
+            }
+        }
+        tuned
     }
 
     fn with(spec: &DatabaseSpec, derived: &[(&'static str, String, &'static str)]) -> Self {
@@ -82,8 +92,7 @@ fn derived(engine: Engine, memory: u64, storage: u64) -> Vec<(&'static str, Stri
             ("max_wal_size", format!("{}MB", log.max(1024).min(fits * 2)), "storage"),
         ];
     }
-    // Connections, threads and dictionaries need some hundred MiB, however small the server is.
-    let pool = memory - (memory / 4).max(384 * MIB).min(memory / 4 * 3);
+    let pool = buffer_pool::budget(memory);
     let capacity = if engine == Engine::Mysql { "innodb_redo_log_capacity" } else { "innodb_log_file_size" };
     vec![
         ("innodb_buffer_pool_size", (pool / MIB * MIB).to_string(), "memory"),
@@ -133,6 +142,32 @@ mod tests {
         assert_eq!(["512Mi", "1Gi", "2Gi", "16Gi"].map(pool), [128, 640, 1536, 12288]);
         let postgres = tuned(json!({ "engine": "postgres" }));
         assert_eq!((postgres.values["shared_buffers"].as_str(), postgres.values["max_wal_size"].as_str()), ("512MB", "1024MB"));
+    }
+
+    /// MySQL 9.7 turns 1536 MiB in 8 instances into 2048 MiB, and 700 MiB in one instance into 768 MiB.
+    #[test]
+    fn mysql_has_nothing_to_round_up() {
+        for (memory, settings, mib, instances) in [
+            ("2Gi", json!({}), 1536, "1"),
+            ("1084Mi", json!({}), 640, "1"),
+            ("7Gi", json!({}), 5376, "2"),
+            ("30Gi", json!({}), 22528, "8"),
+            ("2Gi", json!({ "innodb-buffer-pool-instances": "8" }), 1024, "8"),
+            ("2Gi", json!({ "innodb_buffer_pool_chunk_size": "1G" }), 1024, "1"),
+        ] {
+            let values = tuned(json!({ "engine": "mysql", "memory": memory, "settings": settings })).values;
+            assert_eq!(values["innodb_buffer_pool_size"], (mib * MIB).to_string(), "{memory} {settings}");
+            assert_eq!(values["innodb_buffer_pool_instances"], instances, "{memory} {settings}");
+        }
+    }
+
+    #[test]
+    fn a_controller_upgrade_does_not_restart_mysql_to_resize_its_buffer_pool() {
+        let spec = json!({ "engine": "mysql", "cpu": "1", "memory": "16Gi" });
+        let mut settings = tuned(spec.clone()).values;
+        settings.remove("innodb_buffer_pool_instances");
+        let had = Had { cpu: "1".to_owned(), settings };
+        assert_eq!(Tuned::of(&serde_json::from_value(spec).unwrap(), "10Gi", Some(&had)).values, had.settings);
     }
 
     #[test]
