@@ -57,6 +57,10 @@ const POSTGRES: &str = "allow_alter_system cluster_name config_file data_directo
 const WITHOUT_EFFECT: &str = "innodb_force_recovery replica_exec_mode replica_skip_errors rpl_stop_slave_timeout slave_exec_mode \
     slave_preserve_commit_order slave_skip_errors caching_sha2_password_enforce_storage_format log_error";
 
+/// Owned settings that the first release accepted. Refusing them would stop an upgrade halfway, so they are ignored with a warning.
+const OWNED_LATER: &str = "binlog_directory binlog_storage_engine chroot daemonize db_user_namespace persisted_globals_load \
+    protocol_compression_algorithms ssl tc_heuristic_recover transaction_read_only tx_read_only validate_config";
+
 /// The same of MariaDB alone.
 const MARIADB_WITHOUT_EFFECT: [&str; 2] = ["innodb_doublewrite", "innodb_read_only"];
 
@@ -106,6 +110,28 @@ pub fn check(engine: EngineKind, given: &str) -> Result<(), BadServerSetting> {
 /// # Errors
 /// As [`check`].
 pub fn check_value(engine: EngineKind, given: &str, value: &str) -> Result<(), BadServerSetting> {
+    if is_tolerated(engine, given, value) { Ok(()) } else { check_strictly(engine, given, value) }
+}
+
+/// Whether an owned setting is accepted only because the first release accepted it. It has no effect.
+#[must_use]
+pub fn is_tolerated(engine: EngineKind, given: &str, value: &str) -> bool {
+    if !matches!(check_strictly(engine, given, value), Err(BadServerSetting::Owned(_))) {
+        return false;
+    }
+    let name = plain_name(given);
+    let is_later = |owned: &str| OWNED_LATER.split_whitespace().any(|later| later == owned) || is_without_effect(engine, owned);
+    if engine == EngineKind::Postgres {
+        return is_later(&name);
+    }
+    // An abbreviation may stand for several settings.
+    let name = bare(&name);
+    let matches =
+        |owned: &&String| owned.starts_with(name) || owned.strip_suffix('*').is_some_and(|family| name.starts_with(family));
+    family_owned(engine).iter().filter(matches).all(|owned| is_later(owned))
+}
+
+fn check_strictly(engine: EngineKind, given: &str, value: &str) -> Result<(), BadServerSetting> {
     let name = plain_name(given);
     match (engine, name.as_str(), value.trim().to_ascii_lowercase().as_str()) {
         (EngineKind::Postgres, "password_encryption", "scram-sha-256" | "'scram-sha-256'")
@@ -131,7 +157,7 @@ pub fn check_run(engine: EngineKind, given: &str, value: &str) -> Result<(), Bad
 /// Whether the server is given what [`check_value`] has taken.
 #[must_use]
 pub fn counts(engine: EngineKind, given: &str, value: &str) -> bool {
-    !is_without_effect(engine, given) && check_run(engine, given, value).is_ok()
+    !is_without_effect(engine, given) && !is_tolerated(engine, given, value) && check_run(engine, given, value).is_ok()
 }
 
 /// Whether [`check_value`] takes the setting and Regent's own value counts all the same: somebody should be told.
@@ -228,8 +254,8 @@ mod tests {
         assert!(postgres("scram-sha-256").is_ok() && postgres("md5").is_err());
         let mariadb = |value| check_value(EngineKind::Mariadb, "require-secure-transport", value);
         assert!(mariadb("OFF").is_ok() && mariadb("ON").is_err());
-        let mysql = |value| check_value(EngineKind::Mysql, "protocol_compression_algorithms", value);
-        assert!(mysql("zstd,uncompressed").is_ok() && mysql("zstd").is_err());
+        let mysql = |value| counts(EngineKind::Mysql, "protocol_compression_algorithms", value);
+        assert!(mysql("zstd,uncompressed") && !mysql("zstd"));
     }
 
     #[test]

@@ -32,6 +32,8 @@ mod outside;
 mod pace;
 #[path = "protocol/promises.rs"]
 mod promises;
+#[path = "protocol/released_settings.rs"]
+mod released_settings;
 #[path = "protocol/replacing.rs"]
 mod replacing;
 #[path = "protocol/restoring.rs"]

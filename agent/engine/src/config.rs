@@ -93,7 +93,7 @@ impl Config {
             if let Err(bad) = server_settings::check_value(engine, name, value) {
                 return refuse(bad.to_string());
             }
-            if server_settings::is_without_effect(engine, name) {
+            if server_settings::is_without_effect(engine, name) || server_settings::is_tolerated(engine, name, value) {
                 tracing::warn!(name, "This server setting belongs to Regent: what it says does not count");
             }
             if let Err(runs) = server_settings::check_run(engine, name, value) {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Container;
 use regent_core::EngineKind;
-use regent_core::server_settings::{BadServerSetting, check_value};
+use regent_core::server_settings::{BadServerSetting, check_value, is_tolerated};
 
 use super::expansion::{Hidden, Variables};
 use super::images::KnownImage;
@@ -118,8 +118,9 @@ fn postgres(words: &[&str]) -> Option<Server> {
 impl Server {
     /// Leaves out the settings that are Regent's own, and tells their names: a server that is adopted had every right to them.
     pub(crate) fn leave_out_owned(&mut self, engine: EngineKind) -> Vec<String> {
-        let is_owned =
-            |name: &String, value: &mut String| matches!(check_value(engine, name, value), Err(BadServerSetting::Owned(_)));
+        let is_owned = |name: &String, value: &mut String| {
+            is_tolerated(engine, name, value) || matches!(check_value(engine, name, value), Err(BadServerSetting::Owned(_)))
+        };
         self.settings.extract_if(.., is_owned).map(|(name, _)| name).collect()
     }
 

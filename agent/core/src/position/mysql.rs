@@ -73,6 +73,12 @@ impl GtidSet {
         self.sources.values().flatten().map(|(first, last)| last - first + 1).fold(0, u64::saturating_add)
     }
 
+    /// Whether the set has a GTID of `source`: a server UUID, with its tag if it has one.
+    #[must_use]
+    pub fn has_source(&self, source: &str) -> bool {
+        self.sources.contains_key(&source.to_ascii_lowercase())
+    }
+
     /// The GTIDs that the server `uuid` did not give, with whatever tag.
     #[must_use]
     pub fn without_server(&self, uuid: &str) -> Self {
@@ -215,6 +221,12 @@ mod tests {
 
     fn set(text: &str) -> GtidSet {
         text.parse().expect("a GTID set")
+    }
+
+    #[test]
+    fn a_source_is_found_in_either_case() {
+        let set: GtidSet = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5".parse().unwrap();
+        assert!(set.has_source("3E11FA47-71CA-11E1-9E33-C80AA9429562") && !set.has_source("3e11fa47"));
     }
 
     #[test]
