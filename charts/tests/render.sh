@@ -52,6 +52,13 @@ snapshot database-everything regent-database --set engine=mysql --set replicas=5
   --set 'from.url=s3://old/shop?at=2026-11-21T10:00:00Z' --set from.secret=old-keys \
   --set topologySpread.whenUnsatisfiable=DoNotSchedule --set networkPolicy.clients[0].podSelector.matchLabels.app=web
 
+# `helm upgrade --reuse-values` renders the new templates with the old defaults, so every newer key is missing.
+for chart in regent regent-database; do
+  cp -r "$charts/$chart" "$workspace/$chart"
+  cp "$tests/released/$chart.yaml" "$workspace/$chart/values.yaml"
+  allowed "$chart renders with the values of the first release" "$helm" template r "$workspace/$chart" --kube-version "$kubernetes"
+done
+
 # ids SENTENCE IDS ARGUMENTS…: all users and groups that regent-database names with an entrypoint, in one line.
 ids() {
   local text found

@@ -97,11 +97,11 @@ spec:
             {{- end }}
       volumes:
         - { name: tmp, emptyDir: {} }
-        {{- with .Values.backup.volume }}
+        {{- with (.Values.backup).volume }}
         - name: regent-backup
           {{- toYaml . | nindent 10 }}
         {{- end }}
-        {{- with .Values.backup.scratch }}
+        {{- with (.Values.backup).scratch }}
         - name: regent-scratch
           {{- toYaml . | nindent 10 }}
         {{- end }}
