@@ -41,6 +41,7 @@ pub mod postgres;
 mod renewal;
 mod secret;
 pub mod successor;
+mod tcp_table;
 pub mod types;
 pub mod verify;
 pub mod wire;
@@ -403,6 +404,14 @@ pub trait Engine: Send + Sync {
     /// As [`Engine::status`].
     async fn counts(&self, _sizes: bool, _deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
         Ok(regent_core::counts::Counts::default())
+    }
+
+    /// Ends sessions that hold locks for a client whose machine no longer answers (PostgreSQL).
+    ///
+    /// # Errors
+    /// They may still be there: call it again.
+    async fn end_dead_clients(&self, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
     }
 
     /// Tells how many bytes are free on the data volume: a primary that keeps its log for a copy (PostgreSQL) keeps no more than fits.

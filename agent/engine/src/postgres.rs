@@ -28,6 +28,7 @@ mod contents;
 mod copy_slot;
 mod copy_watch;
 mod counts;
+mod dead_clients;
 mod directory;
 mod examine;
 mod hba;
@@ -322,6 +323,10 @@ impl Engine for Postgres {
     async fn status(&self, deadline: Duration) -> Result<Status, EngineError> {
         let call = Call::new("read the server's state", deadline);
         session::despite_replay(|| self.status_now(call)).await
+    }
+
+    async fn end_dead_clients(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.end_dead_clients_now(Call::new("end the sessions of dead clients", deadline)).await
     }
 
     async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {

@@ -32,6 +32,8 @@ mod rewound;
 mod ruled;
 #[path = "postgres/scripts.rs"]
 mod scripts;
+#[path = "postgres/slow_reader.rs"]
+mod slow_reader;
 #[path = "postgres/spaced.rs"]
 mod spaced;
 #[path = "support/machine.rs"]

@@ -73,6 +73,7 @@ impl Prober {
         tokio::spawn(self.clone().archive());
         tokio::spawn(self.clone().clients());
         tokio::spawn(self.clone().counts());
+        tokio::spawn(self.clone().dead_clients());
         tokio::spawn(self.clone().crowd());
         tokio::spawn(self.clone().brake());
         tokio::spawn(self.attached());

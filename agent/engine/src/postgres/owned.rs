@@ -48,7 +48,8 @@ const FIXED: &[(&str, &str)] = &[
     ("password_encryption", "scram-sha-256"),
     // A promotion may miss its wake-up and sleep this long.
     ("wal_retrieve_retry_interval", "100ms"),
-    ("wal_sender_timeout", "5s"),
+    // The stock value, for CDC consumers. Replicas ask for a shorter one when they connect.
+    ("wal_sender_timeout", "60s"),
     ("wal_receiver_status_interval", "1s"),
 ];
 

@@ -205,7 +205,7 @@ impl Postgres {
         format!(
             "host={} port={port} user={account} application_name={account}{suffix} passfile={} dbname={} {} \
              gssencmode=disable connect_timeout=2 keepalives=1 keepalives_idle=2 keepalives_interval=1 keepalives_count=3 \
-             tcp_user_timeout=5000",
+             tcp_user_timeout=5000 options='-c wal_sender_timeout=5s -c tcp_user_timeout=10s'",
             value(host),
             value(&settings::pass_file(&self.config).display().to_string()),
             // Whoever copies people's slots opens a session there.

@@ -1,0 +1,63 @@
+//! The kernel's table of TCP connections, which tells a dead peer from a slow one. Agent and server share a network namespace.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader};
+use std::net::{IpAddr, SocketAddr};
+
+/// Retransmissions without an acknowledgement. They back off from 200 ms, so six take at least 12 s.
+const RETRANSMISSIONS: u32 = 6;
+/// Window probes without an answer. A slow reader's kernel answers them.
+const PROBES: u32 = 4;
+/// How the field `tr:tm->when` begins while the peer's window is closed.
+const WINDOW_PROBE_TIMER: &str = "04:";
+
+/// The peers of local `port` that have stopped acknowledging. Blocks for some milliseconds.
+pub(crate) fn dead_peers(port: u16) -> Vec<SocketAddr> {
+    // A kernel without IPv6 has only the first table.
+    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].into_iter().filter_map(|path| File::open(path).ok());
+    let lines = tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok));
+    lines.filter_map(|line| dead_peer(&line, port)).collect()
+}
+
+fn dead_peer(line: &str, port: u16) -> Option<SocketAddr> {
+    let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+    let [_, local, peer, _, _, timer, retransmissions, _, probes, ..] = fields[..] else { return None };
+    let is_dead = if timer.starts_with(WINDOW_PROBE_TIMER) {
+        probes.parse::<u32>().ok()? >= PROBES
+    } else {
+        u32::from_str_radix(retransmissions, 16).ok()? >= RETRANSMISSIONS
+    };
+    if is_dead && address(local)?.port() == port { address(peer) } else { None }
+}
+
+/// The kernel prints an IP address as 32-bit words in host byte order.
+fn address(text: &str) -> Option<SocketAddr> {
+    let (ip, port) = text.split_once(':')?;
+    let word = |at| u32::from_str_radix(ip.get(at..at + 8)?, 16).ok().map(u32::to_ne_bytes);
+    let ip = match ip.len() {
+        8 => IpAddr::from(word(0)?),
+        _ => IpAddr::from(<[u8; 16]>::try_from([word(0)?, word(8)?, word(16)?, word(24)?].concat()).ok()?),
+    };
+    Some(SocketAddr::new(ip.to_canonical(), u16::from_str_radix(port, 16).ok()?))
+}
+
+#[cfg(all(test, target_endian = "little"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_is_dead_when_it_answers_neither_data_nor_window_probes() {
+        for (timers, is_dead) in [
+            ("01:00000100 0000000A 999 0", true),
+            ("01:00000100 00000002 999 0", false),
+            ("04:00000100 00000000 999 4", true),
+            ("04:00000100 00000000 999 0", false),
+            ("02:00000100 00000000 999 5", false),
+        ] {
+            let line = format!("7: 0100000A:1538 0200000A:C350 01 00000010:00000000 {timers} 4711 2");
+            assert_eq!(dead_peer(&line, 5432), "10.0.0.2:50000".parse().ok().filter(|_| is_dead), "{timers}");
+            assert_eq!(dead_peer(&line, 5433), None);
+        }
+        assert_eq!(address("B80D0120000000000000000001000000:0050"), "[2001:db8::1]:80".parse().ok());
+    }
+}

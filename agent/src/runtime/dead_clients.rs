@@ -1,0 +1,26 @@
+//! Periodically ends the sessions of dead clients, so that their locks are released.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::beat;
+use super::probes::Prober;
+
+const PERIOD: Duration = Duration::from_secs(5);
+/// Short, because health probes use the same connection.
+const DEADLINE: Duration = Duration::from_millis(500);
+
+// === impl Prober ===
+
+impl Prober {
+    pub(super) async fn dead_clients(self) {
+        loop {
+            beat::rest(PERIOD).await;
+            if self.shared.server_up.load(Ordering::Relaxed)
+                && let Err(error) = self.engine.end_dead_clients(DEADLINE).await
+            {
+                tracing::debug!(%error, "Cannot check for dead clients");
+            }
+        }
+    }
+}
