@@ -103,6 +103,10 @@ impl Metrics {
                 failover.phase(phase, millis(*ms));
             }
         }
+        // The time of a failed promotion is part of the next entry.
+        if entry.outcome == Outcome::Served {
+            failover.outage(millis(entry.until_writable_ms()));
+        }
         if let Some(asked) = asked.filter(|_| entry.reason == AppointReason::Restart) {
             // Rolled back: the old primary was appointed again.
             failover.ended(wanted(asked), false);
@@ -220,5 +224,6 @@ mod tests {
         metrics.history(&state);
         metrics.history(&state);
         assert_eq!(counts(), [2.0, 1.0, 2.0], "a server that crashed is restarted in place");
+        assert_eq!(value("regent_write_outage_seconds_total", ""), 4.0, "the rollback and the restart");
     }
 }

@@ -33,6 +33,7 @@ pub(crate) mod members;
 mod older;
 mod ops;
 mod origins;
+mod outage;
 mod passwords;
 pub(crate) mod people;
 mod probes;
@@ -120,6 +121,7 @@ pub(crate) struct Runtime {
     outside: Option<crate::kubernetes::Outside>,
     metrics: Arc<Metrics>,
     span: FailoverSpan,
+    outage: outage::OutageLog,
     wanted: Option<Clocks>,
     fetched: Option<Clocks>,
     done: bool,
@@ -188,6 +190,7 @@ impl Runtime {
             self.coordinator_step(coordinator::Input::Tick { wall_ms: clock::wall_ms() });
             self.create();
         }
+        self.outage.update(&self.member, &self.metrics);
         self.fetch_leader_view();
         self.describe();
         tokio::time::Instant::now() + pace::REST

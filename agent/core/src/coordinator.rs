@@ -17,6 +17,7 @@ mod freeze;
 mod housekeeping;
 mod insist;
 mod mixed;
+mod outage;
 mod outside;
 mod reasons;
 mod renewals;

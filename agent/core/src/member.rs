@@ -20,6 +20,7 @@ mod lease_loop;
 mod memory;
 mod operation;
 mod orders;
+mod outage;
 mod outcomes;
 mod pauses;
 mod process;
@@ -101,6 +102,7 @@ pub struct Member {
     pub(crate) holder: Holder,
     pub(crate) armed: Option<(Epoch, Deadline)>,
     pub(crate) health: Health,
+    outage: outage::OutageClock,
     pub(crate) status: Option<(Clocks, ServerFacts)>,
     /// The server's version, as it said last.
     pub(crate) version: String,
@@ -208,6 +210,7 @@ impl Member {
             holder,
             armed: None,
             health: Health::default(),
+            outage: outage::OutageClock::default(),
             status: None,
             version: String::new(),
             applied_at: None,
@@ -237,6 +240,7 @@ impl Member {
 
     /// Takes one event, returns what is to be done, in order.
     pub fn step(&mut self, now: Clocks, input: Input) -> Vec<Output> {
+        self.observe_writes(now);
         self.take(now, input);
         self.advance(now);
         self.drive_sync(now);

@@ -21,7 +21,7 @@ pub(crate) use news::UNHEALTHY;
 pub use news::{Announce, Notice, NoticeKind};
 pub use order::{Answer, FrozenAnswer, Order, Unfit};
 pub use renew::{PeerSummary, Renew, RenewReply};
-pub use report::{Memory, Receiver, Report, Role, ServerStatus};
+pub use report::{LastWritable, Memory, Receiver, Report, Role, ServerStatus};
 
 use crate::ids::MemberId;
 use crate::state::{Applied, Command};

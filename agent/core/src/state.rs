@@ -309,7 +309,7 @@ fn is_first(life: &u64) -> bool {
 // === impl HistoryEntry ===
 
 impl HistoryEntry {
-    /// From the fault, as far as it is known, until the member was writable, ms.
+    /// From the last moment known to be writable until the member was writable, ms.
     #[must_use]
     pub fn until_writable_ms(&self) -> f64 {
         self.phases_ms.iter().filter(|(phase, _)| *phase != "publish").map(|(_, ms)| ms).sum()

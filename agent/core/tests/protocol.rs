@@ -26,6 +26,8 @@ mod member_events;
 mod members;
 #[path = "protocol/memory.rs"]
 mod memory;
+#[path = "protocol/outages.rs"]
+mod outages;
 #[path = "protocol/outside.rs"]
 mod outside;
 #[path = "protocol/pace.rs"]

@@ -120,7 +120,7 @@ pub(crate) async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>,
         hand_on::when_asked(&shared, engine);
     }
     tracing::info!(member = %shared.me, cluster = config.cluster, record = snapshot::words(&record), "Agent runs");
-    let member = Member::new(
+    let mut member = Member::new(
         MemberConfig {
             id: me,
             witness: config.witness,
@@ -131,6 +131,7 @@ pub(crate) async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>,
         },
         record,
     );
+    let outage = super::outage::OutageLog::open(&config.directory, &mut member);
     let (switch, asks) = mpsc::channel(64);
     tokio::spawn(super::act::drive_switch(Arc::clone(&shared), asks));
     let outside = in_pod.map(|in_pod| Outside::start(in_pod, &shared, &config.directory, &registry)).transpose()?;
@@ -167,6 +168,7 @@ pub(crate) async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>,
         outside,
         metrics,
         span: FailoverSpan::default(),
+        outage,
         wanted: None,
         fetched: None,
         done: false,

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use prometheus::{Error, Gauge, HistogramVec, IntCounterVec, IntGauge, Registry};
+use prometheus::{Counter, Error, Gauge, HistogramVec, IntCounterVec, IntGauge, Registry};
 use regent_core::EngineKind;
 use regent_core::state::AppointReason;
 
-use super::register::{PHASES, counters, gauge, histograms, int_gauge};
+use super::register::{PHASES, add, counters, gauge, histograms, int_gauge};
 
 /// Failovers and switchovers.
 #[derive(Clone, Debug)]
@@ -14,6 +14,7 @@ pub struct FailoverMetrics {
     failovers: IntCounterVec,
     switchovers: IntCounterVec,
     phase: HistogramVec,
+    outage: Counter,
     last_timestamp: Gauge,
     last_duration: Gauge,
     last_lost_bytes: IntGauge,
@@ -23,7 +24,7 @@ pub struct FailoverMetrics {
 /// A phase of a failover; each begins at the end of the one that ended before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// From the fault to the decision.
+    /// From the last moment known to be writable to the decision.
     Detect,
     /// Until the old epoch is over.
     Fence,
@@ -42,7 +43,7 @@ pub enum Phase {
 pub struct LastFailover {
     /// Unix time of its end, seconds.
     pub timestamp_seconds: f64,
-    /// From the fault, as far as it is known, until writable.
+    /// From the last moment known to be writable until writable again.
     pub duration: Duration,
     /// What was lost, as far as it is known: bytes (PostgreSQL) or transactions.
     pub lost: u64,
@@ -67,16 +68,13 @@ impl FailoverMetrics {
             failovers: counters(registry, "regent_failovers_total", "Unplanned appointments.", &["reason", "result"])?,
             switchovers: counters(registry, "regent_switchovers_total", "Switchovers that were asked for.", &["result"])?,
             phase: histograms(registry, "regent_failover_phase_seconds", "Time of each phase of a failover.", "phase", PHASES)?,
+            outage: add(registry, Counter::new("regent_write_outage_seconds_total", "Time without writes that has ended.")?)?,
             last_timestamp: gauge(
                 registry,
                 "regent_last_failover_timestamp_seconds",
                 "Unix time of the last failover; 0 for none.",
             )?,
-            last_duration: gauge(
-                registry,
-                "regent_last_failover_duration_seconds",
-                "From the fault until writable, in the last failover.",
-            )?,
+            last_duration: gauge(registry, "regent_last_failover_duration_seconds", "Time without writes in the last failover.")?,
             last_lost_bytes: int_gauge(
                 registry,
                 "regent_last_failover_lost_bytes",
@@ -108,6 +106,11 @@ impl FailoverMetrics {
             Some("switchover") => self.switchovers.with_label_values(&[result]).inc(),
             Some(word) => self.failovers.with_label_values(&[word, result]).inc(),
         }
+    }
+
+    /// Writes resumed on this member after so long.
+    pub fn outage(&self, lasted: Duration) {
+        self.outage.inc_by(lasted.as_secs_f64());
     }
 
     /// A phase took this long.

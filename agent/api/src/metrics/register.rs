@@ -13,7 +13,7 @@ pub(crate) const PHASES: &[f64] = &[0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0,
 /// Buckets for copies of a data directory: 0.1 s to 6 h.
 pub(crate) const COPIES: &[f64] = &[0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 10_800.0, 21_600.0];
 
-fn add<C: Collector + Clone + 'static>(registry: &Registry, collector: C) -> Result<C, Error> {
+pub(super) fn add<C: Collector + Clone + 'static>(registry: &Registry, collector: C) -> Result<C, Error> {
     registry.register(Box::new(collector.clone()))?;
     Ok(collector)
 }

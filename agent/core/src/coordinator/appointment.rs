@@ -77,7 +77,7 @@ impl Coordinator {
             why: replacement.words(restart) + &behind + &unknown,
             in_vain: replacement.in_vain,
             at_ms: self.wall_ms,
-            phases_ms: replacement.phases_ms.clone(),
+            phases_ms: self.outage_phases(now, replacement),
             lost,
             forced,
             life: answer.map_or(report.life, |answered| answered.answer.life),

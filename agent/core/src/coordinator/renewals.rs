@@ -32,7 +32,8 @@ impl Coordinator {
         self.seen.insert(from, Seen { at: now, nonce, report, late });
         let (Some(epoch), Some(nonce)) = (lease_for, nonce) else {
             let primary_holds = self.primary_position().cloned();
-            self.reply(token, RenewReply::Noted { request, quorum_age_ms: None, primary_holds });
+            let writable_ago_ms = self.observed_writable_ago_ms(now);
+            self.reply(token, RenewReply::Noted { request, quorum_age_ms: None, primary_holds, writable_ago_ms });
             return;
         };
         self.call_off_silent(now, from, epoch);

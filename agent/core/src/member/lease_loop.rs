@@ -61,7 +61,10 @@ impl Member {
                 self.sync.peers(now, peers, &self.state.settings);
                 self.watch_backlog(now);
             }
-            RenewReply::Noted { primary_holds, .. } => self.primary_held = primary_holds.map(|position| (now, position)),
+            RenewReply::Noted { primary_holds, writable_ago_ms, .. } => {
+                self.primary_held = primary_holds.map(|position| (now, position));
+                self.hear_last_writable(now, writable_ago_ms);
+            }
             RenewReply::Denied { .. } => {}
         }
     }

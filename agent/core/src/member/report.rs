@@ -62,6 +62,7 @@ impl Member {
             hands_over: true,
             upgrades: true,
             brakes: true,
+            last_writable: self.last_writable(now),
             leaving: self.leaving.is_some(),
             verify: None,
             certificate: None,

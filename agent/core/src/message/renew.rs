@@ -47,6 +47,9 @@ pub enum RenewReply {
         /// What the primary held by its last report: what a replica lacks is counted from it.
         #[serde(default)]
         primary_holds: Option<Position>,
+        /// How long ago the primary last took writes, ms. Members pass it on to the next leader.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        writable_ago_ms: Option<u64>,
     },
     /// No lease.
     Denied {

@@ -1,5 +1,7 @@
 //! What a member tells of itself.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Ballot, Epoch};
@@ -80,6 +82,9 @@ pub struct Report {
     /// Whether its agent knows [`crate::Settings::max_backlog_ms`].
     #[serde(default)]
     pub brakes: bool,
+    /// When the cluster last took writes; `None` if the member does not know, or its agent is older.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_writable: Option<LastWritable>,
     /// Set when the agent wants to stop: a primary asks for a switchover.
     pub leaving: bool,
     /// How its data stand against the primary's. Filled in outside the core.
@@ -97,6 +102,15 @@ pub struct Report {
     /// How its server stands with readers of changes; `None`: an older agent does not tell. Filled in outside the core.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capture: Option<Box<crate::capture::Capture>>,
+}
+
+/// The last moment at which the cluster is known to have taken writes. It is an age, so clocks need not agree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastWritable {
+    /// How long ago, ms.
+    pub ago_ms: u64,
+    /// The epoch in which this agent saw it as the primary; `None` if it learned it from the leader or from disk.
+    pub observed_in: Option<Epoch>,
 }
 
 /// Whether a member knows all that it acknowledged ([`crate::settings::Acknowledge::Memory`]).
@@ -162,6 +176,15 @@ pub struct Receiver {
     /// Whether a transaction is on its way, of which a part has come.
     #[serde(default)]
     pub receives: bool,
+}
+
+// === impl LastWritable ===
+
+impl LastWritable {
+    /// The same moment, seen `elapsed` later.
+    pub(crate) fn after(self, elapsed: Duration) -> Self {
+        Self { ago_ms: self.ago_ms.saturating_add(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)), ..self }
+    }
 }
 
 // === impl Memory ===

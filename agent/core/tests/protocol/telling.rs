@@ -133,7 +133,7 @@ fn whoever_takes_over_from_one_that_was_sick_at_once_has_more_patience_while_it_
 }
 
 /// B and C answer the orders to freeze; returns whom the coordinator appoints.
-fn answer_freezes(coordinator: &mut Coordinator, orders: &[Output], ms: u64) -> Appointment {
+pub(crate) fn answer_freezes(coordinator: &mut Coordinator, orders: &[Output], ms: u64) -> Appointment {
     answer_freezes_by(&[B, C], coordinator, orders, ms)
 }
 

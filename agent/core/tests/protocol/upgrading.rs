@@ -110,7 +110,12 @@ fn a_replica_that_had_applied_everything_a_moment_ago_is_not_minutes_behind_what
     let mut lag_after = |ms: u64, lag_ms: u64, held: u64, connected: bool| {
         b.now += ms;
         let primary_holds = Some(position(9));
-        b.step(member::Input::Renewed(RenewReply::Noted { request: 1, quorum_age_ms: None, primary_holds }));
+        b.step(member::Input::Renewed(RenewReply::Noted {
+            request: 1,
+            quorum_age_ms: None,
+            primary_holds,
+            writable_ago_ms: None,
+        }));
         let receiver = Some(Receiver { connected, silent_ms: 0, receives: false });
         let facts = ServerFacts { writable: false, receiver, lag_ms, ..facts(held) };
         b.step(member::Input::Status(Box::new(facts)));
