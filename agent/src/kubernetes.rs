@@ -3,6 +3,7 @@
 
 mod authority;
 mod beside;
+mod database_ca;
 mod environment;
 mod found;
 mod happenings;
@@ -96,6 +97,8 @@ pub(crate) async fn start() -> anyhow::Result<(Config, InPod)> {
     }
     config.check().map_err(|message| anyhow::anyhow!("the pod's settings: {message}"))?;
     authority::keep(&config.tls, (in_pod.pod.namespace.clone(), in_pod.cluster.clone()), Arc::clone(&in_pod.other));
+    let cluster = (in_pod.pod.namespace.clone(), in_pod.cluster.clone());
+    tokio::spawn(database_ca::publish(config.directory.clone(), cluster, Arc::clone(&in_pod.other)));
     Ok((config, in_pod))
 }
 

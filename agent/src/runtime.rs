@@ -19,6 +19,7 @@ mod copies;
 mod counts;
 mod crowd;
 pub(crate) mod cut;
+pub(crate) mod database_ca;
 mod dead_clients;
 mod event;
 mod hand_on;

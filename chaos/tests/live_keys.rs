@@ -3,6 +3,8 @@
 
 #[path = "live/common.rs"]
 mod common;
+#[path = "live/database_ca.rs"]
+mod database_ca;
 #[path = "live/large.rs"]
 mod large;
 #[path = "live/scene.rs"]
@@ -86,6 +88,7 @@ async fn everything_is_changed(cluster: &Cluster) -> Result<()> {
     }
     common::say(&format!("{} writes acknowledged, 0 lost, no failover, longest gap {gap} ms", record.totals().acked));
     ensure!(gap < GAP_MS, "clients waited for {gap} ms");
+    database_ca::verifies_every_member(cluster).await?;
     Ok(())
 }
 

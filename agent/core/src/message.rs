@@ -62,6 +62,8 @@ pub enum PeerRequest {
     ClusterStatus,
     /// The same with no more of the history than its newest entries. An agent that does not know it answers 400.
     PresentStatus,
+    /// The database CA with its key. An agent that does not know it answers 400.
+    DatabaseCa,
     /// What the server's tables hold. An agent that does not know it answers 400.
     Verify(Box<crate::verify::Question>),
     /// Whether the member knows, and uses, the passwords of this proof ([`Passwords`]). An agent that does not know it answers 400.
@@ -91,6 +93,8 @@ pub enum PeerReply {
     Member(Box<MemberView>),
     /// To `ClusterStatus` and `PresentStatus`.
     Cluster(Box<ClusterView>),
+    /// To `DatabaseCa`: key and certificate, PEM; `None` if the member has none yet. Never log it.
+    DatabaseCa(Option<String>),
     /// To `Verify`.
     Verify(Box<crate::verify::Reply>),
     /// To `Passwords`.

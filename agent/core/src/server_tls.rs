@@ -20,6 +20,9 @@ pub struct ServerTls {
     pub numbered: bool,
     /// Whether the proof of a password can be bound to its certificate (PostgreSQL).
     pub binds: bool,
+    /// The cluster's database CA, PEM, if clients can verify this server with it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub database_ca: String,
     /// Why others cannot verify it, with the remedy; empty when they can.
     pub trouble: String,
 }

@@ -272,6 +272,8 @@ pub(crate) struct NewPasswords {
 pub(crate) enum CertsCommand {
     /// Until when each is good, which CA has signed it, and which CAs the member believes.
     List,
+    /// Print the CA certificate with which clients verify every database server.
+    DatabaseCa,
     /// Replace the CA while everything runs, in two steps: a new one beside the old one, then the new one alone.
     ///
     /// Each call does the step that is due, or says what it waits for; it can be interrupted and done again at any time. Afterwards

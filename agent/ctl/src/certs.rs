@@ -35,6 +35,7 @@ pub(crate) async fn run(client: &Client, command: Option<&CertsCommand>, output:
                 view.members.iter().map(|member| (member.name.clone(), json!(member.certificate))).collect();
             crate::print(output, &certificates, || tables::certificates(&view))
         }
+        Some(CertsCommand::DatabaseCa) => crate::database_ca::print(client, output).await,
         Some(CertsCommand::Rotate(rotation)) => Change { client, rotation, output, place: Place::open(rotation)? }.run().await,
     }
 }

@@ -12,6 +12,7 @@ mod certs;
 mod change;
 mod client;
 mod connection;
+mod database_ca;
 mod failure;
 mod member;
 mod passwords;

@@ -65,7 +65,7 @@ pub use secret::proof;
 pub use successor::{Ancestor, Lineage, Successor};
 pub use types::*;
 pub use verify::Contents;
-pub use wire::{Authority, Certificate, Shown, Wire};
+pub use wire::{Authority, Certificate, DatabaseCa, Shown, Wire};
 
 use std::time::Duration;
 
@@ -276,6 +276,14 @@ pub trait Engine: Send + Sync {
     /// It may show the old one still.
     async fn renew_certificate(&self, _host: &dyn Host, _new: Certificate, _deadline: Duration) -> Result<(), EngineError> {
         Err(EngineError::new("renew the server's certificate", Fault::Refused, "this engine makes its own"))
+    }
+
+    /// Has the running server send this chain for the certificate that it has generated itself (MySQL). The key stays.
+    ///
+    /// # Errors
+    /// It may still send the old chain.
+    async fn replace_chain(&self, _host: &dyn Host, _chain: String, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
     }
 
     /// Whether members' accounts are let in by TLS only. MySQL and MariaDB: only on a writable server.

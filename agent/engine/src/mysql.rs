@@ -15,6 +15,7 @@ mod accounts;
 mod adopt;
 mod alone;
 mod by_position;
+mod certificate;
 mod copy_watch;
 mod donor_relay;
 mod dump;
@@ -243,6 +244,10 @@ impl Engine for Mysql {
 
     async fn shown(&self, _host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError> {
         wire::look(EngineKind::Mysql, self.config.port, deadline).await
+    }
+
+    async fn replace_chain(&self, host: &dyn Host, chain: String, deadline: Duration) -> Result<(), EngineError> {
+        self.replace_chain_now(host, chain, &Call::new("replace the server's certificate chain", deadline)).await
     }
 
     async fn demand_tls(&self, _host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {

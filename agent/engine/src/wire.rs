@@ -12,6 +12,7 @@
 mod authority;
 mod bridge;
 mod carrier;
+mod database_ca;
 mod greeting;
 mod shown;
 mod verifier;
@@ -40,6 +41,7 @@ use verifier::Believes;
 
 pub use authority::Authority;
 pub(crate) use bridge::Way;
+pub use database_ca::DatabaseCa;
 pub(crate) use greeting::POSTGRES_REQUEST;
 pub use shown::Shown;
 

@@ -8,6 +8,8 @@ use crate::access::{Access, ApiError};
 
 /// The record's key in the ConfigMap.
 const KEY: &str = "ca.crt";
+/// The key of the CA that verifies the database servers. Applications mount it.
+const DATABASE_KEY: &str = "database-ca.crt";
 /// Writes of others between our read and our write.
 const CONFLICTS: u32 = 10;
 
@@ -17,6 +19,29 @@ const CONFLICTS: u32 = 10;
 /// When the API server cannot be reached or refuses; ask again.
 pub async fn publish_authority(
     access: &Access,
+    cluster: (&str, &str),
+    certificates: &str,
+    time: Duration,
+) -> Result<bool, ApiError> {
+    publish(access, KEY, cluster, certificates, time).await
+}
+
+/// The same for the database CA.
+///
+/// # Errors
+/// As [`publish_authority`].
+pub async fn publish_database_ca(
+    access: &Access,
+    cluster: (&str, &str),
+    certificate: &str,
+    time: Duration,
+) -> Result<bool, ApiError> {
+    publish(access, DATABASE_KEY, cluster, certificate, time).await
+}
+
+async fn publish(
+    access: &Access,
+    key: &str,
     (namespace, cluster): (&str, &str),
     certificates: &str,
     time: Duration,
@@ -24,10 +49,10 @@ pub async fn publish_authority(
     let path = format!("/api/v1/namespaces/{namespace}/configmaps/{cluster}-regent");
     for _ in 0..CONFLICTS {
         let mut record = access.get(&path).await?;
-        if record["data"][KEY] == certificates {
+        if record["data"][key] == certificates {
             return Ok(false);
         }
-        record["data"][KEY] = json!(certificates);
+        record["data"][key] = json!(certificates);
         match access.put(&path, &record, time).await {
             Ok(_) => return Ok(true),
             Err(ApiError::Conflict) => {}

@@ -22,7 +22,7 @@ pub mod standing;
 pub mod target;
 
 pub use access::{Access, AccessError, ApiError, Source};
-pub use authority::publish_authority;
+pub use authority::{publish_authority, publish_database_ca};
 pub use decision::{Claim, Decision, Seen, decide};
 pub use events::{Happening, Recorder};
 pub use founding::{Founding, claim};

@@ -11,7 +11,7 @@ use regent_core::view::ClusterView;
 use regent_engine::Engine;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Event, Shared, copies, members, passwords};
+use super::{Event, Shared, copies, database_ca, members, passwords};
 
 /// Answers other agents.
 pub(crate) struct Handler {
@@ -88,6 +88,7 @@ impl PeerHandler for Handler {
                 PeerReply::Verify(Box::new(self.shared.verify.answer(&self.shared, *question).await))
             }
             PeerRequest::Passwords { nonce, proof } => passwords::answer(&self.shared, self.engine.as_ref(), nonce, &proof).await,
+            PeerRequest::DatabaseCa => database_ca::answer(&self.shared, from).await,
             PeerRequest::Propose(_) => PeerReply::Failed("proposals are answered by the consensus".to_owned()),
         }
     }

@@ -8,6 +8,8 @@
 //! Agents prove to each other who they are, so what they tell of their servers is believed. Once all of them do, members' accounts are let
 //! in by TLS only.
 
+mod for_clients;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -18,7 +20,7 @@ use futures_util::future::join_all;
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::server_settings::plain_name;
 use regent_core::{ClusterState, EngineKind, MemberId, ServerTls};
-use regent_engine::{Authority, Engine, EngineError, Fault, Shown};
+use regent_engine::{Authority, Certificate, DatabaseCa, Engine, EngineError, Fault, Shown};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -65,6 +67,7 @@ pub(crate) struct Told {
 /// Makes the certificates of the own server.
 pub(super) struct Certifier {
     authority: Authority,
+    database_ca: Option<DatabaseCa>,
     /// Where others reach the server.
     address: String,
     /// And by which names and numbers besides.
@@ -79,8 +82,8 @@ pub(super) struct Keeper {
     engine: Arc<dyn Engine>,
     state: watch::Receiver<Arc<ClusterState>>,
     certifier: Certifier,
-    /// Of which generation the own server was looked at, and when.
-    looked: Option<(u64, Instant)>,
+    /// Of which generation the own server was looked at, and when. No generation: its certificate has changed since.
+    looked: Option<(Option<u64>, Instant)>,
     /// The last look failed then.
     failed: Option<Instant>,
     begun: Instant,
@@ -202,13 +205,29 @@ impl Certifier {
             let own = ServerTls { known: true, anchors: authority.certificate().to_owned(), ..ServerTls::default() };
             engine.wire().learn(me, Some(own));
         }
+        hosts.extend(for_clients::service_names(&config.cluster, &address));
+        // The keeper tries again and reports the error.
+        let database_ca = DatabaseCa::load(&config.directory).unwrap_or_default();
         let given = |name: &String| plain_name(name).contains("ssl_");
         let may_lack_address = engine.kind() == EngineKind::Mariadb
             && config.database.as_ref().is_some_and(|database| database.server_settings.keys().any(given));
-        let certifier =
-            Self { may_lack_address, authority, address, hosts: hosts.into_iter().filter(|host| !host.is_empty()).collect() };
-        engine.wire().certify(certifier.authority.issue(&certifier.hosts, LIVES)?);
+        let certifier = Self {
+            may_lack_address,
+            authority,
+            database_ca,
+            address,
+            hosts: hosts.into_iter().filter(|host| !host.is_empty()).collect(),
+        };
+        engine.wire().certify(certifier.issue()?);
         Ok(certifier)
+    }
+
+    fn issue(&self) -> std::io::Result<Certificate> {
+        let issued = self.authority.issue(&self.hosts, LIVES)?;
+        match &self.database_ca {
+            Some(ca) => ca.endorse(issued),
+            None => Ok(issued),
+        }
     }
 
     /// What others are told. The server's next start shows the member's own certificate, so that is believed ahead.
@@ -217,6 +236,9 @@ impl Certifier {
         let own = self.authority.certificate();
         if !told.anchors.is_empty() && !told.anchors.contains(own) {
             told.anchors.push_str(own);
+        }
+        if let Some(ca) = self.database_ca.as_ref().filter(|ca| ca.verifies(shown)) {
+            ca.certificate().clone_into(&mut told.database_ca);
         }
         if self.may_lack_address && told.speaks && !told.named && told.pin.is_empty() {
             told.pin = shown.pin();
@@ -283,6 +305,7 @@ impl Keeper {
         self.asked = Some(Instant::now());
         self.go_by_name().await;
         join_all(others.iter().map(|other| ask(&self.shared, &*self.engine, *other))).await;
+        self.prepare_for_clients().await;
     }
 
     fn others(&self) -> Vec<MemberId> {
@@ -294,14 +317,14 @@ impl Keeper {
     /// primary: a new connection costs the server a handshake.
     async fn look(&mut self) {
         let generation = self.shared.generation.load(Ordering::Relaxed);
-        let pause = |of| if of == generation { LOOK_AGAIN } else { LOOK_LATER };
+        let pause = |of| if of == Some(generation) { LOOK_AGAIN } else { LOOK_LATER };
         if self.looked.is_some_and(|(of, at)| at.elapsed() < pause(of)) || self.failed.is_some_and(|at| at.elapsed() < LOOK_SOON)
         {
             return;
         }
         match self.engine.shown(self.shared.host(), SERVER).await {
             Ok(shown) => {
-                (self.looked, self.failed) = (Some((generation, Instant::now())), None);
+                (self.looked, self.failed) = (Some((Some(generation), Instant::now())), None);
                 let mut told = self.certifier.judge(&shown);
                 let own = shown.is_of(&self.certifier.authority);
                 if !own && told.trouble.is_empty() && shown.ends_within(SAY_SO) {
@@ -315,9 +338,11 @@ impl Keeper {
                     self.shared.wire.tell(told);
                 }
                 let missing = missing.unwrap_or_default();
-                if own && (shown.ends_within(RENEW) || !missing.is_empty()) {
+                if own && (shown.ends_within(RENEW) || !missing.is_empty() || !self.certifier.suits_clients(&shown)) {
                     self.certifier.hosts.extend(missing);
                     self.renew().await;
+                } else {
+                    self.endorse_generated(&shown).await;
                 }
             }
             Err(error) => {
@@ -329,6 +354,11 @@ impl Keeper {
                 }
             }
         }
+    }
+
+    /// The certificate has changed: the next look comes as after an operation.
+    fn look_soon(&mut self) {
+        self.looked = Some((None, Instant::now()));
     }
 
     /// The numbers of the own address that the certificate lacks: while no name server answers, replicas go there by number, and MariaDB's
@@ -356,12 +386,15 @@ impl Keeper {
     }
 
     async fn renew(&mut self) {
-        let renewed = match self.certifier.authority.issue(&self.certifier.hosts, LIVES) {
+        let renewed = match self.certifier.issue() {
             Ok(new) => self.engine.renew_certificate(self.shared.host(), new, SERVER).await.map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
         match renewed {
-            Ok(()) => tracing::info!("The server's certificate is renewed"),
+            Ok(()) => {
+                tracing::info!("The server's certificate is renewed");
+                self.look_soon();
+            }
             Err(error) => tracing::warn!(error, "The server's certificate is not renewed yet"),
         }
     }

@@ -1,5 +1,5 @@
 //! A member's own little CA, for the certificate of its database server alone. Its key never leaves the member; others are told the
-//! certificate, and believe it at this member's address only.
+//! certificate, and believe it at this member's address only. [`super::DatabaseCa`] cross-signs it for clients.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -22,7 +22,7 @@ const CA_LIVES: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// Signs the server's certificates.
 pub struct Authority {
-    issuer: Issuer<'static, KeyPair>,
+    pub(super) issuer: Issuer<'static, KeyPair>,
     certificate: String,
 }
 
@@ -55,7 +55,7 @@ impl Authority {
         make().and_then(|text| Self::read(&text)).map_err(io::Error::other)
     }
 
-    fn read(text: &str) -> Result<Self, rcgen::Error> {
+    pub(super) fn read(text: &str) -> Result<Self, rcgen::Error> {
         let (key, certificate) = text.split_at(text.find(CERTIFICATE).unwrap_or(text.len()));
         let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
         Ok(Self { issuer, certificate: certificate.to_owned() })
@@ -93,16 +93,24 @@ impl Authority {
     }
 }
 
-/// Key and certificate.
 fn make() -> Result<String, rcgen::Error> {
+    make_ca("regent server CA", 0)
+}
+
+/// Key and certificate of a CA with at most `depth` CAs below it.
+pub(super) fn make_ca(name: &str, depth: u8) -> Result<String, rcgen::Error> {
     let key = KeyPair::generate()?;
     // Two that one server had after one another must not be taken for each other.
     let number: String = key.public_key_raw().iter().rev().take(8).map(|byte| format!("{byte:02x}")).collect();
-    let mut params = params(&format!("regent server CA {number}"), CA_LIVES);
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let certificate = params.self_signed(&key)?;
+    let certificate = ca_params(&format!("{name} {number}"), depth).self_signed(&key)?;
     Ok(format!("{}{}", key.serialize_pem(), certificate.pem()).replace('\r', ""))
+}
+
+pub(super) fn ca_params(name: &str, depth: u8) -> CertificateParams {
+    let mut params = params(name, CA_LIVES);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(depth));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
 }
 
 fn params(name: &str, lives: Duration) -> CertificateParams {
@@ -118,7 +126,7 @@ fn params(name: &str, lives: Duration) -> CertificateParams {
 }
 
 /// As a whole: half a CA is none.
-fn write(file: &Path, text: &str) -> io::Result<()> {
+pub(super) fn write(file: &Path, text: &str) -> io::Result<()> {
     let part = file.with_extension("part");
     let _left = fs::remove_file(&part);
     let mut new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;

@@ -24,7 +24,7 @@ const NO_ROOT: &str = "its server's certificate comes without that of its CA, so
 /// The server's own certificate, then its chain; nothing where it speaks no TLS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Shown {
-    chain: Vec<CertificateDer<'static>>,
+    pub(super) chain: Vec<CertificateDer<'static>>,
 }
 
 // === impl Shown ===
@@ -52,12 +52,11 @@ impl Shown {
             return told;
         };
         (told.speaks, told.binds) = (true, can_be_bound(own));
-        let Ok(parsed) = webpki::EndEntityCert::try_from(own) else {
+        if webpki::EndEntityCert::try_from(own).is_err() {
             OLD_FORM.clone_into(&mut told.trouble);
             return told;
-        };
-        let name = ServerName::try_from(host.trim_start_matches('[').trim_end_matches(']'));
-        told.named = name.is_ok_and(|name| parsed.verify_is_valid_for_subject_name(&name).is_ok());
+        }
+        told.named = self.names(host);
         match self.root(UnixTime::now()) {
             Ok(root) => told.anchors = text(root),
             Err(why) => {
@@ -66,6 +65,14 @@ impl Shown {
             }
         }
         told
+    }
+
+    /// Whether the certificate is valid for `host`.
+    #[must_use]
+    pub fn names(&self, host: &str) -> bool {
+        let Some(Ok(parsed)) = self.chain.first().map(webpki::EndEntityCert::try_from) else { return false };
+        let name = ServerName::try_from(host.trim_start_matches('[').trim_end_matches(']'));
+        name.is_ok_and(|name| parsed.verify_is_valid_for_subject_name(&name).is_ok())
     }
 
     /// The server's own certificate alone, PEM; empty where it shows none.
@@ -89,7 +96,7 @@ impl Shown {
     }
 
     /// The certificate that vouches for the server's own. It signs itself: OpenSSL, by which servers verify each other, wants that.
-    fn root(&self, now: UnixTime) -> Result<&CertificateDer<'static>, &'static str> {
+    pub(super) fn root(&self, now: UnixTime) -> Result<&CertificateDer<'static>, &'static str> {
         let Some((own, others)) = self.chain.split_first() else { return Err(NO_TLS) };
         let mut why = NO_ROOT;
         for root in self.chain.iter().rev().filter(|certificate| signs_itself(certificate)) {
@@ -107,7 +114,7 @@ fn signs_itself(certificate: &CertificateDer<'_>) -> bool {
     webpki::EndEntityCert::try_from(certificate).is_ok_and(|parsed| parsed.issuer() == parsed.subject())
 }
 
-fn text(certificate: &CertificateDer<'_>) -> String {
+pub(super) fn text(certificate: &CertificateDer<'_>) -> String {
     pem::encode_config(&Pem::new("CERTIFICATE", certificate.to_vec()), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }
 

@@ -1,0 +1,38 @@
+//! The chain of the certificate that MySQL generates in its data directory.
+
+use std::time::Duration;
+
+use regent_core::EngineKind;
+use regent_supervisor::protocol::FileContent;
+
+use super::Mysql;
+use crate::error::EngineError;
+use crate::host::Host;
+use crate::my_session::Call;
+use crate::wire;
+
+const FILE: &str = "server-cert.pem";
+/// The server does not write this statement to the binlog.
+const RELOAD: &str = "ALTER INSTANCE RELOAD TLS";
+const HANDSHAKE: Duration = Duration::from_secs(1);
+
+// === impl Mysql ===
+
+impl Mysql {
+    pub(super) async fn replace_chain_now(&self, host: &dyn Host, chain: String, call: &Call) -> Result<(), EngineError> {
+        // A connection of its own, so that no promotion waits for it.
+        let mut session = self.client_port.connect(call).await?;
+        let rows = session.rows(call, "SELECT @@ssl_cert AS file").await?;
+        if rows.iter().all(|row| row.text("file") != FILE) {
+            return Ok(());
+        }
+        // The file may hold a user's certificate that the server has not read yet. It must not be overwritten.
+        session.run(call, RELOAD).await?;
+        let loaded = wire::look(EngineKind::Mysql, self.config.port, HANDSHAKE).await?.pin();
+        if loaded.is_empty() || !chain.starts_with(&loaded) {
+            return Ok(());
+        }
+        wire::write(host, vec![FileContent { path: FILE.into(), text: chain }]).await?;
+        Ok(session.run(call, RELOAD).await?)
+    }
+}

@@ -1,0 +1,147 @@
+//! The CA with which clients verify every database server of a cluster.
+//!
+//! ```text
+//!   server certificate ◄── member's CA, signed by the database CA     the path of clients
+//!                      ◄── member's CA, self-signed                   the path of replicas
+//! ```
+//!
+//! A server sends all three certificates. Replicas never trust the database CA, so they still refuse another member's certificate.
+
+use std::path::Path;
+use std::{fs, io};
+
+use rcgen::SubjectPublicKeyInfo;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, UnixTime};
+
+use super::authority::{ca_params, make_ca, write};
+use super::shown::text;
+use super::verifier::vouches;
+use super::{Authority, Certificate, Shown};
+use crate::config::Secret;
+
+/// In the agent's directory: key and certificate.
+const FILE: &str = "database-ca.pem";
+/// How the name of the CA ends that MySQL generates in a new data directory.
+const MYSQL_GENERATED: &str = "_Auto_Generated_CA_Certificate";
+
+/// Cross-signs the members' own CAs. Every member with a database holds a copy.
+pub struct DatabaseCa {
+    authority: Authority,
+    pem: Secret,
+}
+
+// === impl DatabaseCa ===
+
+impl DatabaseCa {
+    /// A new CA.
+    ///
+    /// # Errors
+    /// No key can be generated.
+    pub fn generate() -> io::Result<Self> {
+        Self::from_pem(&make_ca("regent database CA", 1).map_err(io::Error::other)?)
+    }
+
+    /// From its key, followed by its certificate.
+    ///
+    /// # Errors
+    /// One of them is missing or malformed.
+    pub fn from_pem(pem: &str) -> io::Result<Self> {
+        Ok(Self { authority: Authority::read(pem).map_err(io::Error::other)?, pem: Secret::new(pem) })
+    }
+
+    /// The CA that is saved in `directory`, if there is one.
+    ///
+    /// # Errors
+    /// Its file is unreadable or malformed.
+    pub fn load(directory: &Path) -> io::Result<Option<Self>> {
+        match fs::read_to_string(directory.join(FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            pem => Self::from_pem(&pem?).map(Some),
+        }
+    }
+
+    /// Saves it durably.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn save(&self, directory: &Path) -> io::Result<()> {
+        write(&directory.join(FILE), self.pem.reveal())?;
+        fs::File::open(directory)?.sync_all()
+    }
+
+    /// Key and certificate, for another member.
+    #[must_use]
+    pub fn pem(&self) -> &Secret {
+        &self.pem
+    }
+
+    /// The certificate that clients trust, PEM.
+    #[must_use]
+    pub fn certificate(&self) -> &str {
+        self.authority.certificate()
+    }
+
+    /// Whether a client that trusts this CA accepts the server.
+    #[must_use]
+    pub fn verifies(&self, shown: &Shown) -> bool {
+        let Ok(anchor) = CertificateDer::from_pem_slice(self.certificate().as_bytes()) else { return false };
+        shown.chain.split_first().is_some_and(|(own, others)| vouches(&anchor, own, others, UnixTime::now()).is_ok())
+    }
+
+    /// Adds the path to this CA to a certificate from [`Authority::issue`].
+    ///
+    /// # Errors
+    /// Its chain cannot be read.
+    pub fn endorse(&self, certificate: Certificate) -> io::Result<Certificate> {
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate.chain.as_bytes()).flatten().collect();
+        let [own, root] = &chain[..] else { return Err(io::Error::other("expected a certificate and its CA")) };
+        Ok(Certificate { chain: self.chain(own, root)?, ..certificate })
+    }
+
+    /// The chain of a certificate that MySQL has generated, with the path to this CA. `None` for a user's certificate.
+    #[must_use]
+    pub fn endorse_generated(&self, shown: &Shown) -> Option<String> {
+        let root = shown.root(UnixTime::now()).ok()?;
+        subject(root).filter(|(name, _)| name.ends_with(MYSQL_GENERATED))?;
+        self.chain(shown.chain.first()?, root).ok()
+    }
+
+    fn chain(&self, own: &CertificateDer<'_>, root: &CertificateDer<'_>) -> io::Result<String> {
+        let (name, key) = subject(root).ok_or_else(|| io::Error::other("cannot read the member's CA"))?;
+        let mut params = ca_params(&name, 0);
+        params.use_authority_key_identifier_extension = true;
+        let cross_signed = params.signed_by(&key, &self.authority.issuer).map_err(io::Error::other)?;
+        // OpenSSL follows the first issuer that matches, so the self-signed one comes last.
+        Ok([text(own), text(cross_signed.der()), text(root)].concat())
+    }
+}
+
+/// Common name and public key.
+fn subject(certificate: &CertificateDer<'_>) -> Option<(String, SubjectPublicKeyInfo)> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let name = parsed.subject().iter_common_name().next()?.as_str().ok()?.to_owned();
+    Some((name, SubjectPublicKeyInfo::from_der(parsed.public_key().raw).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn clients_accept_every_member_and_replicas_only_the_one_they_expect() {
+        let ca = DatabaseCa::generate().unwrap();
+        let members = [Authority::fleeting().unwrap(), Authority::fleeting().unwrap()];
+        for (member, other) in [(&members[0], &members[1]), (&members[1], &members[0])] {
+            let issued = ca.endorse(member.issue(&[], Duration::from_secs(3600)).unwrap()).unwrap();
+            let shown = Shown { chain: CertificateDer::pem_slice_iter(issued.chain.as_bytes()).flatten().collect() };
+            assert!(ca.verifies(&shown) && !DatabaseCa::generate().unwrap().verifies(&shown));
+            assert_eq!(shown.judge("db").anchors, member.certificate());
+            let other = CertificateDer::from_pem_slice(other.certificate().as_bytes()).unwrap();
+            assert!(vouches(&other, &shown.chain[0], &shown.chain[1..], UnixTime::now()).is_err());
+            assert_eq!(ca.endorse_generated(&shown), None, "MySQL did not generate it");
+        }
+    }
+}

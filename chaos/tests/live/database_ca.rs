@@ -1,0 +1,54 @@
+//! The engine's own command-line client verifies every member with one CA file.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use regent_chaos::cluster::Cluster;
+use regent_core::EngineKind;
+
+use super::{TAKEN, done, regentctl};
+
+pub(super) async fn verifies_every_member(cluster: &Cluster) -> Result<()> {
+    // The clients come from the servers' root file system.
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    let pem = eventually(|| done(&regentctl(cluster, &["certs", "database-ca"])?)).await?;
+    ensure!(pem.matches("BEGIN").count() == 1, "expected one certificate: {pem}");
+    let (ca, wrong) = (cluster.base().join("database-ca.crt"), cluster.base().join("wrong-ca.crt"));
+    std::fs::write(&ca, pem)?;
+    std::fs::write(&wrong, std::fs::read(cluster.tls_dir().join("ca.pem"))?)?;
+    for address in cluster.databases().flat_map(|member| [member.database_address(), member.read_write_address()]) {
+        eventually(|| connect(cluster, &address, &ca)).await?;
+        ensure!(connect(cluster, &address, &wrong).is_err(), "the client accepts {address} with another CA");
+    }
+    Ok(())
+}
+
+fn connect(cluster: &Cluster, address: &str, ca: &Path) -> Result<String> {
+    let (host, port) = address.rsplit_once(':').context("host and port")?;
+    let (account, ca) = (cluster.application(), ca.display());
+    let (user, password, database) = (&account.user, &account.password, &account.database);
+    let family = format!("--no-defaults -h{host} -P{port} -u{user} -p{password} --connect-timeout=10 --ssl-ca={ca}");
+    let (tool, arguments) = match cluster.engine() {
+        EngineKind::Mysql => ("mysql", format!("{family} --ssl-mode=VERIFY_CA -e")),
+        EngineKind::Mariadb => ("mariadb", format!("{family} --ssl-verify-server-cert -e")),
+        EngineKind::Postgres => {
+            ("psql", format!("postgres://{user}@{address}/{database}?connect_timeout=10&sslmode=verify-full&sslrootcert={ca} -c"))
+        }
+    };
+    let mut client = cluster.tool_command(tool)?;
+    client.args(arguments.split(' ')).arg("SELECT 1").env("PGPASSWORD", password).env("HOME", "/nowhere");
+    done(&client.output()?).with_context(|| format!("{tool} at {address}"))
+}
+
+async fn eventually(attempt: impl Fn() -> Result<String>) -> Result<String> {
+    let began = Instant::now();
+    loop {
+        match attempt() {
+            Err(_) if began.elapsed() < TAKEN => tokio::time::sleep(Duration::from_millis(500)).await,
+            result => return result,
+        }
+    }
+}
