@@ -258,7 +258,7 @@ fn agent(args: &AgentArgs) -> anyhow::Result<()> {
             Some(config) => (config, None),
             None => kubernetes::start().await.map(|(config, in_pod)| (config, Some(in_pod)))?,
         };
-        runtime::run(config, logs, in_pod, traffic.handle()).await
+        Box::pin(runtime::run(config, logs, in_pod, traffic.handle())).await
     })
 }
 
