@@ -414,7 +414,7 @@ pub trait Engine: Send + Sync {
         Ok(regent_core::counts::Counts::default())
     }
 
-    /// Ends sessions that hold locks for a client whose machine no longer answers (PostgreSQL).
+    /// Ends the sessions of clients whose machine no longer answers (PostgreSQL).
     ///
     /// # Errors
     /// They may still be there: call it again.

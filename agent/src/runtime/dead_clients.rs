@@ -7,8 +7,7 @@ use super::beat;
 use super::probes::Prober;
 
 const PERIOD: Duration = Duration::from_secs(5);
-/// Short, because health probes use the same connection.
-const DEADLINE: Duration = Duration::from_millis(500);
+const DEADLINE: Duration = Duration::from_secs(5);
 
 // === impl Prober ===
 
