@@ -120,6 +120,8 @@ struct Memory {
     diverged: Option<String>,
     /// What commits are to wait for, whatever came of the last attempt to put it in force.
     wanted: Option<String>,
+    /// [`crate::tcp_table::retries`] at the last check for dead clients.
+    tcp_retries: Option<u64>,
     /// The rule that all walsenders have.
     in_force: Option<String>,
     /// The rule that a commit was seen to wait for.

@@ -1,6 +1,6 @@
 //! The kernel's table of TCP connections, which tells a dead peer from a slow one. Agent and server share a network namespace.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, SocketAddr};
 
@@ -10,6 +10,18 @@ const RETRANSMISSIONS: u32 = 6;
 const PROBES: u32 = 6;
 /// How the field `tr:tm->when` begins while the peer's window is closed.
 const WINDOW_PROBE_TIMER: &str = "04:";
+
+/// How many retransmissions and window probes the kernel has sent. While it stays the same, no further peer counts as dead.
+pub(crate) fn retries() -> Option<u64> {
+    let read = |path, name| counter(&fs::read_to_string(path).ok()?, name);
+    Some(read("/proc/self/net/snmp", "RetransSegs")?.wrapping_add(read("/proc/self/net/netstat", "TCPWinProbe")?))
+}
+
+/// Each line of names is followed by a line of values.
+fn counter(text: &str, wanted: &str) -> Option<u64> {
+    let mut counters = text.lines().zip(text.lines().skip(1)).flat_map(|(names, values)| names.split(' ').zip(values.split(' ')));
+    counters.find(|(name, _)| *name == wanted)?.1.parse().ok()
+}
 
 /// The peers of local `port` that have stopped acknowledging. Blocks for some milliseconds.
 pub(crate) fn dead_peers(port: u16) -> Vec<SocketAddr> {

@@ -12,6 +12,12 @@ use crate::tcp_table;
 
 impl Postgres {
     pub(super) async fn end_dead_clients_now(&self, call: Call) -> Result<(), EngineError> {
+        // Reading the table takes milliseconds even when it is empty, which is too much for an idle agent.
+        let retries = tcp_table::retries();
+        let before = std::mem::replace(&mut self.memory().tcp_retries, retries);
+        if retries.is_some() && retries == before {
+            return Ok(());
+        }
         let port = self.config.port;
         let dead = tokio::task::spawn_blocking(move || tcp_table::dead_peers(port)).await.unwrap_or_default();
         if dead.is_empty() {
