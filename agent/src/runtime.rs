@@ -20,6 +20,8 @@ mod counts;
 mod crowd;
 pub(crate) mod cut;
 mod drain;
+pub(crate) mod database_ca;
+mod dead_clients;
 mod event;
 mod hand_on;
 mod handler;
@@ -33,6 +35,7 @@ pub(crate) mod members;
 mod older;
 mod ops;
 mod origins;
+mod outage;
 mod passwords;
 pub(crate) mod people;
 pub(crate) mod preflight;
@@ -121,6 +124,7 @@ pub(crate) struct Runtime {
     outside: Option<crate::kubernetes::Outside>,
     metrics: Arc<Metrics>,
     span: FailoverSpan,
+    outage: outage::OutageLog,
     wanted: Option<Clocks>,
     fetched: Option<Clocks>,
     done: bool,
@@ -189,6 +193,7 @@ impl Runtime {
             self.coordinator_step(coordinator::Input::Tick { wall_ms: clock::wall_ms() });
             self.create();
         }
+        self.outage.update(&self.member, &self.metrics);
         self.fetch_leader_view();
         self.describe();
         tokio::time::Instant::now() + pace::REST

@@ -21,7 +21,7 @@ pub use news::{Announce, Notice, NoticeKind};
 pub(crate) use news::{STALLED, UNHEALTHY};
 pub use order::{Answer, FrozenAnswer, Order, Unfit};
 pub use renew::{PeerSummary, Renew, RenewReply};
-pub use report::{Memory, Receiver, Report, Role, ServerStatus};
+pub use report::{LastWritable, Memory, Receiver, Report, Role, ServerStatus};
 
 use crate::ids::MemberId;
 use crate::state::{Applied, Command};
@@ -64,6 +64,8 @@ pub enum PeerRequest {
     ClusterStatus,
     /// The same with no more of the history than its newest entries. An agent that does not know it answers 400.
     PresentStatus,
+    /// The database CA with its key. An agent that does not know it answers 400.
+    DatabaseCa,
     /// What the server's tables hold. An agent that does not know it answers 400.
     Verify(Box<crate::verify::Question>),
     /// Whether the member knows, and uses, the passwords of this proof ([`Passwords`]). An agent that does not know it answers 400.
@@ -95,6 +97,8 @@ pub enum PeerReply {
     Member(Box<MemberView>),
     /// To `ClusterStatus` and `PresentStatus`.
     Cluster(Box<ClusterView>),
+    /// To `DatabaseCa`: key and certificate, PEM; `None` if the member has none yet. Never log it.
+    DatabaseCa(Option<String>),
     /// To `Verify`.
     Verify(Box<crate::verify::Reply>),
     /// To `Passwords`.

@@ -28,6 +28,8 @@ mod member_events;
 mod members;
 #[path = "protocol/memory.rs"]
 mod memory;
+#[path = "protocol/outages.rs"]
+mod outages;
 #[path = "protocol/outside.rs"]
 mod outside;
 #[path = "protocol/pace.rs"]
@@ -36,6 +38,8 @@ mod pace;
 mod preflight;
 #[path = "protocol/promises.rs"]
 mod promises;
+#[path = "protocol/released_settings.rs"]
+mod released_settings;
 #[path = "protocol/replacing.rs"]
 mod replacing;
 #[path = "protocol/restoring.rs"]

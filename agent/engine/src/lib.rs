@@ -44,6 +44,7 @@ pub mod postgres;
 mod renewal;
 mod secret;
 pub mod successor;
+mod tcp_table;
 pub mod types;
 pub mod verify;
 pub mod wire;
@@ -67,7 +68,7 @@ pub use secret::proof;
 pub use successor::{Ancestor, Lineage, Successor};
 pub use types::*;
 pub use verify::Contents;
-pub use wire::{Authority, Certificate, Shown, Wire};
+pub use wire::{Authority, Certificate, DatabaseCa, Shown, Wire};
 
 use std::time::Duration;
 
@@ -280,6 +281,14 @@ pub trait Engine: Send + Sync {
         Err(EngineError::new("renew the server's certificate", Fault::Refused, "this engine makes its own"))
     }
 
+    /// Has the running server send this chain for the certificate that it has generated itself (MySQL). The key stays.
+    ///
+    /// # Errors
+    /// It may still send the old chain.
+    async fn replace_chain(&self, _host: &dyn Host, _chain: String, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     /// Whether members' accounts are let in by TLS only. MySQL and MariaDB: only on a writable server.
     ///
     /// # Errors
@@ -425,6 +434,14 @@ pub trait Engine: Send + Sync {
     /// As [`Engine::status`].
     async fn counts(&self, _sizes: bool, _deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
         Ok(regent_core::counts::Counts::default())
+    }
+
+    /// Ends the sessions of clients whose machine no longer answers (PostgreSQL).
+    ///
+    /// # Errors
+    /// They may still be there: call it again.
+    async fn end_dead_clients(&self, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
     }
 
     /// Tells how many bytes are free on the data volume: a primary that keeps its log for a copy (PostgreSQL) keeps no more than fits.

@@ -28,6 +28,7 @@ mod contents;
 mod copy_slot;
 mod copy_watch;
 mod counts;
+mod dead_clients;
 mod directory;
 mod drain;
 mod examine;
@@ -120,6 +121,8 @@ struct Memory {
     diverged: Option<String>,
     /// What commits are to wait for, whatever came of the last attempt to put it in force.
     wanted: Option<String>,
+    /// [`crate::tcp_table::retries`] at the last check for dead clients.
+    tcp_retries: Option<u64>,
     /// The rule that all walsenders have.
     in_force: Option<String>,
     /// The rule that a commit was seen to wait for.
@@ -323,6 +326,10 @@ impl Engine for Postgres {
     async fn status(&self, deadline: Duration) -> Result<Status, EngineError> {
         let call = Call::new("read the server's state", deadline);
         session::despite_replay(|| self.status_now(call)).await
+    }
+
+    async fn end_dead_clients(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.end_dead_clients_now(Call::new("end the sessions of dead clients", deadline)).await
     }
 
     async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {

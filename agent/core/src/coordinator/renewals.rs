@@ -57,6 +57,7 @@ impl Coordinator {
             primary_holds: self.primary_position().cloned(),
             service_pending: primary.is_some_and(|report| report.service_pending),
             successor_soon: self.successor_soon(now),
+            writable_ago_ms: self.observed_writable_ago_ms(now),
         }
     }
 

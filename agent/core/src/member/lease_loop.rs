@@ -61,8 +61,9 @@ impl Member {
                 self.sync.peers(now, peers, &self.state.settings);
                 self.watch_backlog(now);
             }
-            RenewReply::Noted { primary_holds, service_pending, successor_soon, .. } => {
+            RenewReply::Noted { primary_holds, service_pending, successor_soon, writable_ago_ms, .. } => {
                 self.primary_held = primary_holds.map(|position| (now, position));
+                self.hear_last_writable(now, writable_ago_ms);
                 if service_pending {
                     self.extend_drain(now);
                 }

@@ -65,6 +65,7 @@ impl Member {
             hands_over: true,
             upgrades: true,
             brakes: true,
+            last_writable: self.last_writable(now),
             leaving: self.leaving.is_some(),
             draining: self.is_draining(),
             service_pending: false,

@@ -53,6 +53,9 @@ pub enum RenewReply {
         /// A replica is about to serve, so the former primary should not restart yet.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         successor_soon: bool,
+        /// How long ago the primary last took writes, ms. Members pass it on to the next leader.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        writable_ago_ms: Option<u64>,
     },
     /// No lease.
     Denied {

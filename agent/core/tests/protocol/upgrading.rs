@@ -116,6 +116,7 @@ fn a_replica_that_had_applied_everything_a_moment_ago_is_not_minutes_behind_what
             primary_holds,
             service_pending: false,
             successor_soon: false,
+            writable_ago_ms: None,
         }));
         let receiver = Some(Receiver { connected, silent_ms: 0, receives: false });
         let facts = ServerFacts { writable: false, receiver, lag_ms, ..facts(held) };

@@ -1,0 +1,38 @@
+//! Releases the locks of clients whose machine died while a reply was on its way.
+//!
+//! TCP keepalive covers only idle connections. With data in flight the kernel retries for a quarter of an hour. `tcp_user_timeout` would
+//! shorten that, but it also disconnects a live client that stops reading.
+
+use super::Postgres;
+use super::session::Call;
+use crate::error::EngineError;
+use crate::tcp_table;
+
+// === impl Postgres ===
+
+impl Postgres {
+    pub(super) async fn end_dead_clients_now(&self, call: Call) -> Result<(), EngineError> {
+        // Reading the table takes milliseconds even when it is empty, which is too much for an idle agent.
+        let retries = tcp_table::retries();
+        let before = std::mem::replace(&mut self.memory().tcp_retries, retries);
+        if retries.is_some() && retries == before {
+            return Ok(());
+        }
+        let port = self.config.port;
+        let dead = tokio::task::spawn_blocking(move || tcp_table::dead_peers(port)).await.unwrap_or_default();
+        if dead.is_empty() {
+            return Ok(());
+        }
+        let clients: Vec<String> = dead.iter().map(|client| format!("('{}'::inet, {})", client.ip(), client.port())).collect();
+        let sql = format!(
+            "SELECT host(client_addr) AS client, pg_terminate_backend(pid) FROM pg_stat_activity \
+             WHERE backend_type = 'client backend' AND (client_addr, client_port) IN (VALUES {})",
+            clients.join(", ")
+        );
+        // A connection of its own, so that no health probe waits for it.
+        for row in self.status.target().connect(call).await?.rows(&sql).await? {
+            tracing::info!(client = row.text("client"), "Ended the session of a client that no longer answers");
+        }
+        Ok(())
+    }
+}
