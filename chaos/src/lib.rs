@@ -23,6 +23,7 @@ pub mod report;
 pub mod restore;
 pub mod suite;
 pub mod upgrade;
+pub mod verdict;
 pub mod workload;
 
 pub use cluster::{Account, Builder, Cluster, CrashLoop, Direction, Isolation, Killed, Member, Part, Ports, Profile, Source};
