@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use regent_testkit::assert_in_time;
 use tempfile::TempDir;
 
 /// A refusal takes no longer, however slow the machine.
@@ -91,7 +92,7 @@ impl Member {
         while child.try_wait().expect("look at regent").is_none() {
             if begun.elapsed() > PATIENCE {
                 let _ = child.kill();
-                panic!("regent {command} did not refuse: {:?}", child.wait_with_output());
+                regent_testkit::timed_out(format!("regent {command} did not refuse: {:?}", child.wait_with_output()));
             }
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -311,7 +312,7 @@ fn until(words: &str, ask: impl Fn() -> String) -> String {
         if seen.contains(words) {
             return seen;
         }
-        assert!(begun.elapsed() < PATIENCE, "'{words}' does not come: {seen}");
+        assert_in_time!(begun.elapsed() < PATIENCE, "'{words}' does not come: {seen}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use regent_testkit::assert_in_time;
+
 /// For anything that is waited for, however slow the machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -50,7 +52,7 @@ fn wait(port: u16, path: &str, words: &str) {
         if seen.contains(words) {
             return;
         }
-        assert!(begun.elapsed() < PATIENCE, "{path} does not say '{words}': {seen}");
+        assert_in_time!(begun.elapsed() < PATIENCE, "{path} does not say '{words}': {seen}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }

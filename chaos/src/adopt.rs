@@ -24,6 +24,7 @@ use regent_core::view::ClusterView;
 use regent_core::{EngineKind, MemberId};
 
 use crate::cluster::Cluster;
+use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 use crate::workload::{Targets, prepare_table};
 use move_in::{Writers, every_row};
@@ -116,7 +117,7 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
     say(&format!("adopted again: clients write after {:.1} s", at.elapsed().as_secs_f64()));
     writers.go_on().await.context("after the adoption")?;
     let gap = writers.longest_gap();
-    ensure!(gap < AWAY, "nobody could write for {gap:?}");
+    ensure_in_time!(gap < AWAY, "nobody could write for {gap:?}");
     say(&format!("they never stopped trying: none was kept from writing for longer than {:.1} s", gap.as_secs_f64()));
     let view = cluster.wait_healthy(WHOLE).await?;
     ensure!(view.primary == Some(FIRST), "{:?} is primary, and the data were with {FIRST}", view.primary);

@@ -11,12 +11,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use regent_core::view::ClusterView;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Cluster, Source, interrupted, runtime_dir};
+use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 
 /// Longest time until a new cluster is healthy.
@@ -68,9 +69,7 @@ async fn started(child: &mut Child) -> Result<()> {
             eprintln!("{}", fs::read_to_string(log_file()).unwrap_or_default());
             bail!("the cluster did not start ({status})");
         }
-        if Instant::now() > until {
-            bail!("the cluster is not healthy after {HEALTH:?}; see {}", log_file().display());
-        }
+        ensure_in_time!(Instant::now() < until, "the cluster is not healthy after {HEALTH:?}; see {}", log_file().display());
         tokio::time::sleep(POLL).await;
     }
 }
@@ -79,7 +78,7 @@ async fn started(child: &mut Child) -> Result<()> {
 async fn end(child: &mut Child) -> Result<()> {
     let until = Instant::now() + END;
     while child.try_wait().context("look at the background process")?.is_none() {
-        ensure!(Instant::now() < until, "the background process {} has not ended after {END:?}", child.id());
+        ensure_in_time!(Instant::now() < until, "the background process {} has not ended after {END:?}", child.id());
         if let Some(pid) = i32::try_from(child.id()).ok().and_then(Pid::from_raw) {
             // It may not have begun to listen when the first one came.
             kill_process(pid, Signal::TERM).context("end the background process")?;
@@ -128,9 +127,7 @@ pub async fn down() -> Result<()> {
     pidfd_send_signal(&holder, Signal::TERM).context("end the background process")?;
     let until = Instant::now() + END;
     while is_holder(state.pid) {
-        if Instant::now() > until {
-            bail!("the background process {} has not ended after {END:?}", state.pid);
-        }
+        ensure_in_time!(Instant::now() < until, "the background process {} has not ended after {END:?}", state.pid);
         tokio::time::sleep(POLL).await;
     }
     fs::remove_file(state_file()).context("remove the state file")?;

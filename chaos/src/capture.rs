@@ -21,6 +21,7 @@ use regent_core::view::ClusterView;
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;
+use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 use crate::record::Record;
 use crate::suite::change_settings;
@@ -122,7 +123,7 @@ async fn wait_for_copies(cluster: &Cluster, targets: &Targets) -> Result<()> {
         let mut session = Session::open(&admin, replica.database, SQL).await?;
         let sql = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'reader' AND synced AND NOT temporary";
         while session.number(sql, SQL).await? == 0 {
-            ensure!(Instant::now() < until, "m{} has no copy", replica.member);
+            ensure_in_time!(Instant::now() < until, "m{} has no copy", replica.member);
             sleep(Duration::from_millis(200)).await;
         }
     }
@@ -133,7 +134,12 @@ async fn wait_for_copies(cluster: &Cluster, targets: &Targets) -> Result<()> {
 async fn wait_for_reader(record: &Record, reader: &Reader) -> Result<()> {
     let (newest, until) = (record.newest_id(), Instant::now() + READ);
     while reader.newest() <= newest {
-        ensure!(Instant::now() < until, "the reader does not go on after row {}: {}", reader.newest(), reader.last_words());
+        ensure_in_time!(
+            Instant::now() < until,
+            "the reader does not go on after row {}: {}",
+            reader.newest(),
+            reader.last_words()
+        );
         sleep(Duration::from_millis(200)).await;
     }
     Ok(())

@@ -30,6 +30,7 @@ use regent_core::{MemberId, Position};
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, run_shown};
+use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 use crate::record::Record;
 use crate::workload::{FIRST_TABLE, Load, Session, TABLE, Targets, Workload, prepare_table};
@@ -246,7 +247,7 @@ impl Scene {
             if said.contains(words) {
                 return Ok(());
             }
-            ensure!(Instant::now() < until, "{wish:?} is not possible after {} s: {said}", STORED.as_secs());
+            ensure_in_time!(Instant::now() < until, "{wish:?} is not possible after {} s: {said}", STORED.as_secs());
             sleep(AGAIN).await;
         }
     }

@@ -23,6 +23,7 @@ use tokio::time::sleep;
 
 use crate::checker::largest_gap;
 use crate::cluster::{Cluster, member_of, run_shown};
+use crate::ensure_in_time;
 use crate::judge::Judge;
 use crate::options::ClusterOptions;
 use crate::record::Record;
@@ -219,7 +220,7 @@ impl Upgrade {
         let runs = |view: &ClusterView| member_of(view, id).is_some_and(|member| member.server == ServerStatus::Running);
         let settled = |view: ClusterView| view.leader.is_some() && (witness || runs(&view));
         while !self.cluster.runs(id, program, agent_only)? || !self.cluster.view_of(id).await.is_ok_and(settled) {
-            ensure!(Instant::now() < deadline, "{id} does not answer with {}", program.display());
+            ensure_in_time!(Instant::now() < deadline, "{id} does not answer with {}", program.display());
             sleep(POLL).await;
         }
         Ok(())
@@ -231,7 +232,7 @@ impl Upgrade {
         let healthy_ns = self.record.now_ns();
         let deadline = Instant::now() + WRITES;
         while self.record.last_ack().is_none_or(|ack| ack.at_ns < healthy_ns) {
-            ensure!(Instant::now() < deadline, "{what} of {id}: nobody acknowledges writes any more");
+            ensure_in_time!(Instant::now() < deadline, "{what} of {id}: nobody acknowledges writes any more");
             sleep(POLL).await;
         }
         let now_ns = self.record.now_ns();

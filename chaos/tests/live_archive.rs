@@ -18,6 +18,7 @@ use jiff::Timestamp;
 use regent_archive::catalogue::Catalogue;
 use regent_archive::{Log, Manifest, Place, Store, StoreSettings, Wish};
 use regent_chaos::cluster::{Cluster, Profile, Source};
+use regent_chaos::ensure_in_time;
 use regent_chaos::record::Record;
 use regent_chaos::workload::{FIRST_TABLE, Load, Targets, Workload, prepare_table};
 use regent_core::position::{GtidSet, Lsn, MariadbGtids, Position};
@@ -59,7 +60,7 @@ async fn stored(place: &Place, held: Option<&Position>) -> Result<Catalogue> {
         if catalogue.line().last().is_some_and(|piece| held.is_none_or(|held| has(&piece.reaches, held))) {
             return Ok(catalogue);
         }
-        ensure!(Instant::now() < until, "{held:?} is not stored after {STORED:?}: {:?}", catalogue.line().last());
+        ensure_in_time!(Instant::now() < until, "{held:?} is not stored after {STORED:?}: {:?}", catalogue.line().last());
         sleep(Duration::from_millis(200)).await;
     }
 }

@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use regent_chaos::cluster::{Cluster, Source, member_of};
+use regent_chaos::ensure_in_time;
 use regent_chaos::record::Record;
 use regent_chaos::suite::{change_settings, force_failover, switch_over};
 use regent_chaos::workload::{FIRST_TABLE, Load, Session, Targets, Workload, install_logging, prepare_table, verify};
@@ -96,7 +97,7 @@ impl Day {
             if lasts == 1.0 {
                 return Ok(());
             }
-            ensure!(asked.elapsed() < ANSWERED, "regent_errors{{what=\"{what}\"}} of {id} is {lasts}");
+            ensure_in_time!(asked.elapsed() < ANSWERED, "regent_errors{{what=\"{what}\"}} of {id} is {lasts}");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
@@ -481,7 +482,7 @@ async fn agents_on_full_disks(cluster: &Cluster) -> Result<()> {
         // A majority writes it down.
         let wish = serde_json::json!({ "failover": { "min_interval_ms": interval } }).to_string();
         while let Err(error) = change_settings(cluster, &wish).await {
-            ensure!(began.elapsed() < WHOLE, "agents on full disks agree on nothing: {error:#}");
+            ensure_in_time!(began.elapsed() < WHOLE, "agents on full disks agree on nothing: {error:#}");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use regent_chaos::cluster::Source;
 use regent_core::EngineKind;
+use regent_testkit::assert_in_time;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// For anything here: only ends a hang.
@@ -113,7 +114,7 @@ fn folder(pid: u32) -> Option<PathBuf> {
 fn wait_for(what: &str, mut accept: impl FnMut() -> bool) {
     let deadline = Instant::now() + HANGS;
     while !accept() {
-        assert!(Instant::now() < deadline, "no {what} within {HANGS:?}");
+        assert_in_time!(Instant::now() < deadline, "no {what} within {HANGS:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use regent_chaos::cluster::{Cluster, Profile};
+use regent_chaos::ensure_in_time;
 use regent_chaos::record::Record;
 use regent_chaos::workload::{FIRST_TABLE, Load, Session, Targets, Workload, prepare_table, verify};
 use regent_consensus::{Tls, certs};
@@ -85,7 +86,7 @@ async fn everything_is_changed(cluster: &Cluster) -> Result<()> {
         ensure!(one.presence.lost == 0 && !one.differs, "m{}: {:?}", one.member, one.presence);
     }
     common::say(&format!("{} writes acknowledged, 0 lost, no failover, longest gap {gap} ms", record.totals().acked));
-    ensure!(gap < GAP_MS, "clients waited for {gap} ms");
+    ensure_in_time!(gap < GAP_MS, "clients waited for {gap} ms");
     Ok(())
 }
 
@@ -131,7 +132,7 @@ async fn takes_nobody_in(cluster: &Cluster, gone: MemberId) -> Result<()> {
                 Some((_, Ok(reply))) => bail!("the certificate of a removed member takes somebody in: {reply:?}"),
             }
         }
-        ensure!(Instant::now() < until, "nobody says what becomes of the question to be taken in");
+        ensure_in_time!(Instant::now() < until, "nobody says what becomes of the question to be taken in");
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
 }
@@ -208,7 +209,11 @@ async fn new_passwords(cluster: &Cluster, targets: &Targets) -> Result<()> {
     ensure!(Session::open(&by_old, address, LOGIN).await.is_ok(), "the old password was never good");
     let until = Instant::now() + TAKEN;
     while Session::open(&by_new, address, LOGIN).await.is_err() || Session::open(&by_old, address, LOGIN).await.is_ok() {
-        ensure!(Instant::now() < until, "the accounts have not changed after {TAKEN:?}: {:?}", cluster.view().await?.members);
+        ensure_in_time!(
+            Instant::now() < until,
+            "the accounts have not changed after {TAKEN:?}: {:?}",
+            cluster.view().await?.members
+        );
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
     Ok(())

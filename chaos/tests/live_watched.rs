@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use program::{Program, filter, free_port};
 use regent_chaos::cluster::Cluster;
+use regent_chaos::ensure_in_time;
 use regent_core::state::{AppointReason, HistoryEntry};
 use regent_core::{EngineKind, Epoch, MemberId};
 
@@ -72,7 +73,7 @@ impl Balancer {
             if seen.as_ref().is_ok_and(|seen| (&seen.0[..], &seen.1[..]) == (&[primary][..], replicas)) {
                 return Ok(());
             }
-            ensure!(began.elapsed() < PATIENCE, "HAProxy leads to {seen:?} instead of {primary} and {replicas:?}");
+            ensure_in_time!(began.elapsed() < PATIENCE, "HAProxy leads to {seen:?} instead of {primary} and {replicas:?}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -123,7 +124,7 @@ async fn figures(cluster: &Cluster, primary: MemberId) -> Result<()> {
 async fn until_told(cluster: &Cluster, primary: MemberId) -> Result<()> {
     let began = Instant::now();
     while let Err(error) = figures(cluster, primary).await {
-        ensure!(began.elapsed() < PATIENCE, "{error:#}");
+        ensure_in_time!(began.elapsed() < PATIENCE, "{error:#}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     Ok(())

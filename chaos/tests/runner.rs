@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use regent_chaos::{Cluster, Direction, Isolation, Part, Source};
 use regent_core::{EngineKind, MemberId};
+use regent_testkit::assert_in_time;
 
 const M1: MemberId = MemberId(1);
 const M2: MemberId = MemberId(2);
@@ -61,7 +62,7 @@ impl Place {
 fn wait_for(what: &str, mut accept: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(10);
     while !accept() {
-        assert!(Instant::now() < deadline, "no {what} within 10 s");
+        assert_in_time!(Instant::now() < deadline, "no {what} within 10 s");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -74,7 +75,7 @@ fn lives(pid: i32) -> bool {
 fn is_root() -> bool {
     let root = rustix::process::getuid().is_root();
     if !root {
-        eprintln!("skipped: network namespaces need root");
+        regent_testkit::skip("network namespaces need root");
     }
     root
 }
@@ -193,7 +194,7 @@ async fn a_member_in_a_root_file_system_sees_its_directories_at_the_same_path() 
     }
     let place = Place::new();
     let Ok(source) = Source::for_this_machine(EngineKind::Mysql) else {
-        eprintln!("skipped: no root file system");
+        regent_testkit::skip("no root file system");
         return;
     };
     let Source::Rootfs(root) = &source else { return };
@@ -209,7 +210,7 @@ async fn a_member_in_a_root_file_system_sees_its_directories_at_the_same_path() 
     let seen = cluster.base().join("m1/run/seen");
     let deadline = Instant::now() + Duration::from_secs(10);
     while !seen.exists() {
-        assert!(Instant::now() < deadline, "{}", cluster.tails(10));
+        assert_in_time!(Instant::now() < deadline, "{}", cluster.tails(10));
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let strays = || {

@@ -15,6 +15,7 @@ use regent_api::{ActError, Action, Api, ApiOptions, Cut, Metrics};
 use regent_core::message::{Role, ServerStatus};
 use regent_core::state::{Phase, SyncMode};
 use regent_core::{EngineKind, MemberId, Settings};
+use regent_testkit::assert_in_time;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -308,7 +309,7 @@ async fn bodies_headers_and_time_are_bounded() {
     slow.write_all(b"GET /primary HTTP/1.1\r\nho").await.expect("sent");
     let mut rest = Vec::new();
     let ended = tokio::time::timeout(Duration::from_secs(3), slow.read_to_end(&mut rest)).await;
-    assert!(ended.is_ok(), "a client that sends half a header is dropped");
+    assert_in_time!(ended.is_ok(), "a client that sends half a header is dropped");
 }
 
 #[tokio::test]
@@ -317,7 +318,7 @@ async fn an_idle_connection_gives_way_and_shutdown_closes_the_port() {
     let mut idle = TcpStream::connect(api.address()).await.expect("connect");
     assert_eq!(status(api.address(), "/primary").await, 200, "served at once");
     let ended = tokio::time::timeout(Duration::from_secs(3), idle.read(&mut [0])).await;
-    assert!(ended.is_ok(), "closed for the one that asked");
+    assert_in_time!(ended.is_ok(), "closed for the one that asked");
     let address = api.address();
     api.shutdown().await;
     assert!(TcpStream::connect(address).await.is_err());

@@ -23,6 +23,7 @@ use regent_core::counts::Counts;
 use regent_core::state::AppointReason;
 use regent_kube::KubeMetrics;
 use regent_router::{Router, RouterOptions};
+use regent_testkit::assert_in_time;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -116,7 +117,7 @@ async fn prometheus(agents: &[&Agent], directory: &std::path::Path) -> (Program,
                 return (program, address);
             }
         }
-        assert!(began.elapsed() < PATIENCE, "Prometheus has not scraped the agents");
+        assert_in_time!(began.elapsed() < PATIENCE, "Prometheus has not scraped the agents");
         sleep(Duration::from_millis(100)).await;
     }
 }
@@ -200,7 +201,7 @@ async fn what_a_panel_shows_is_what_the_agents_say() {
     assert_eq!(value(ask_until(address, &shown("Epoch"), false).await.expect("an answer")), "7");
     let began = Instant::now();
     while value(ask_until(address, &shown("Agents heard"), false).await.expect("an answer")) != "2" {
-        assert!(began.elapsed() < PATIENCE, "not both agents are heard");
+        assert_in_time!(began.elapsed() < PATIENCE, "not both agents are heard");
         sleep(Duration::from_millis(200)).await;
     }
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use fake::Fake;
 use http::get;
 use regent_api::{Api, ApiOptions, Metrics};
+use regent_testkit::{InTime as _, assert_in_time};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
@@ -34,7 +35,7 @@ async fn connect(from: &str, to: SocketAddr) -> TcpStream {
 async fn scrape(stream: &mut TcpStream) -> String {
     stream.write_all(b"GET /liveness HTTP/1.1\r\nhost: test\r\n\r\n").await.expect("sent");
     let mut answer = [0; 2048];
-    let length = timeout(PROBE, stream.read(&mut answer)).await.expect("in time").expect("an answer");
+    let length = timeout(PROBE, stream.read(&mut answer)).await.in_time("data or the end of the stream").expect("an answer");
     String::from_utf8_lossy(&answer[..length]).into_owned()
 }
 
@@ -64,7 +65,7 @@ async fn a_flood_of_idle_connections_keeps_neither_probe_nor_scraper_out() {
             longest = longest.max(asked.elapsed());
         }
     }
-    assert!(longest < PROBE, "a probe took {longest:?}");
+    assert_in_time!(longest < PROBE, "a probe took {longest:?}");
     assert!(scrape(&mut scraper).await.contains("200 OK"), "the scraper's connection is as it was");
     assert!(metrics.port.open.get() <= places, "{} connections are open", metrics.port.open.get());
     assert!(metrics.port.sent_away.get() > 0);

@@ -21,6 +21,7 @@ use regent_core::state::AppointReason;
 use regent_core::{EngineKind, MemberId};
 use regent_kube::KubeMetrics;
 use regent_router::{Router, RouterOptions};
+use regent_testkit::{InTime as _, assert_in_time};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
@@ -96,7 +97,7 @@ async fn until_letter(port: u16, expected: char) -> Duration {
         } else {
             since = None;
         }
-        assert!(began.elapsed() < PATIENCE, "HAProxy leads to {seen:?} instead of {expected}");
+        assert_in_time!(began.elapsed() < PATIENCE, "HAProxy leads to {seen:?} instead of {expected}");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -161,7 +162,7 @@ async fn haproxy_with_the_usual_configuration_follows_the_primary() {
     fake.appoint(MemberId(2), AppointReason::Crash);
     println!("HAProxy leads writes to the new primary after {:?}", until_letter(writes, 'B').await);
     until_letter(reads, 'A').await;
-    let ended = timeout(PATIENCE, session.read(&mut [0])).await.expect("the old session is shut down");
+    let ended = timeout(PATIENCE, session.read(&mut [0])).await.in_time("the old session is shut down");
     assert!(matches!(ended, Ok(0) | Err(_)));
 }
 
@@ -196,7 +197,7 @@ async fn prometheus_scrapes_the_figures() {
                 break;
             }
         }
-        assert!(began.elapsed() < PATIENCE, "Prometheus has not scraped both members");
+        assert_in_time!(began.elapsed() < PATIENCE, "Prometheus has not scraped both members");
         sleep(Duration::from_millis(100)).await;
     }
     let histogram = "/api/v1/query?query=histogram_quantile(0.5,regent_failover_phase_seconds_bucket%7Bphase=%22promote%22%7D)";
@@ -205,7 +206,7 @@ async fn prometheus_scrapes_the_figures() {
         if value["data"]["result"][0]["value"][1].is_string() {
             return;
         }
-        assert!(began.elapsed() < PATIENCE, "{value}");
+        assert_in_time!(began.elapsed() < PATIENCE, "{value}");
         sleep(Duration::from_millis(100)).await;
     }
 }

@@ -17,6 +17,7 @@ use certificates::{Authority, Identity, Port};
 use fake::Fake;
 use http::{ask, ask_over, get};
 use regent_api::{Api, ApiOptions, Metrics};
+use regent_testkit::assert_in_time;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -141,7 +142,7 @@ async fn clients_that_say_nothing_or_stop_in_the_handshake_give_their_place_back
     for stream in [&mut silent, &mut half] {
         let mut rest = Vec::new();
         let ended = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut rest)).await;
-        assert!(ended.is_ok(), "dropped");
+        assert_in_time!(ended.is_ok(), "dropped");
     }
     println!("dropped after {:?}", begun.elapsed());
 }
@@ -166,5 +167,5 @@ async fn a_stop_does_not_wait_for_a_client_that_says_nothing() {
     world.api.shutdown().await;
     let mut rest = Vec::new();
     let ended = tokio::time::timeout(Duration::from_secs(20), silent.read_to_end(&mut rest)).await;
-    assert!(ended.is_ok(), "dropped at the stop");
+    assert_in_time!(ended.is_ok(), "dropped at the stop");
 }

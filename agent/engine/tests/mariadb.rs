@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use regent_core::{EngineKind, MemberId};
 use regent_engine::{Config, Engine as _, Fault, Mariadb, Secret, SyncRule, Upstream};
+use regent_testkit::{InTime as _, assert_in_time};
 use sqlx::mysql::MySqlSslMode;
 use support::cluster::{Cluster, Recipe};
 use support::sql::{becomes, hangs, ids, insert, number, run};
@@ -246,7 +247,7 @@ async fn a_fence_releases_no_waiting_commit_and_ends_every_client() {
     let begun = Instant::now();
     let error = primary.soft_fence(2 * SECOND).await.expect_err("a commit waits");
     println!("fence with a waiting commit: {error} after {:.1?}", begun.elapsed());
-    assert!(begun.elapsed() < 10 * SECOND, "the deadline was not kept: {:?}", begun.elapsed());
+    assert_in_time!(begun.elapsed() < 10 * SECOND, "the deadline was not kept: {:?}", begun.elapsed());
     assert!(!error.fault.is_refusal(), "{error}");
     assert_eq!(number(&mut app, "SELECT COUNT(*) FROM t WHERE id = 3").await, 0, "nobody sees it");
     assert_eq!(
@@ -305,7 +306,7 @@ async fn the_sync_set_is_what_the_primary_sees_and_changes() {
     cluster.commit_waits(0).await;
     assert!(!waiter.is_finished());
     primary.set_rule(&SyncRule::none(), LONG).await.expect("release");
-    tokio::time::timeout(LONG, waiter).await.expect("released").expect("the waiter").expect("released by the rule");
+    tokio::time::timeout(LONG, waiter).await.in_time("released").expect("the waiter").expect("released by the rule");
     assert_eq!(primary.confirm_rule(LONG).await.expect_err("no rule").fault, Fault::Refused);
     becomes(&mut admin, "SELECT COUNT(*) FROM t WHERE id = 10", 1).await;
 }
@@ -334,10 +335,10 @@ async fn faults_are_told_apart_and_the_agent_gets_in_when_clients_are_exhausted(
     let begun = Instant::now();
     assert_eq!(primary.status(Duration::from_millis(300)).await.expect_err("hung").fault, Fault::Timeout);
     assert_eq!(primary.probe_connect(Duration::from_millis(300)).await.expect_err("hung").fault, Fault::Timeout);
-    assert!(begun.elapsed() < 10 * SECOND, "the deadline was not kept: {:?}", begun.elapsed());
+    assert_in_time!(begun.elapsed() < 10 * SECOND, "the deadline was not kept: {:?}", begun.elapsed());
     let (_, freeze) = cluster.timed_freeze(1).await;
     println!("freeze under a hung primary: {freeze:.1?}");
-    assert!(freeze < 15 * SECOND, "{freeze:?}");
+    assert_in_time!(freeze < 15 * SECOND, "{freeze:?}");
     cluster.members[0].host.go_on();
     primary.status(LONG).await.expect("status again");
 }

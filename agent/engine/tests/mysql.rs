@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 
 use regent_core::EngineKind;
 use regent_engine::{Demoted, Mysql, Upstream};
+use regent_testkit::assert_in_time;
 use sqlx::mysql::MySqlSslMode;
 use support::cluster::{Cluster, Recipe, best};
 use support::sql::{becomes, ids, insert, number, run};
@@ -114,7 +115,7 @@ async fn a_switchover_moves_every_write_and_a_held_lock_makes_it_refuse() {
         writes.push(support::switchover::first_write(&cluster, old, new, 10 + writes.len() as u64).await.1);
         old = new;
     }
-    assert!(best(&writes) < WAIT, "first writes waited {writes:?} for the former primary");
+    assert_in_time!(best(&writes) < WAIT, "first writes waited {writes:?} for the former primary");
 }
 
 #[tokio::test]

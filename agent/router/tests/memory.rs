@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use prometheus::Registry;
 use regent_core::{Epoch, MemberId};
 use regent_router::{Route, Router, RouterOptions, Token};
+use regent_testkit::assert_in_time;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -59,7 +60,7 @@ async fn until_lanes(wanted: usize) {
         if lanes == wanted {
             return;
         }
-        assert!(Instant::now() < until, "{lanes} lanes, not {wanted}");
+        assert_in_time!(Instant::now() < until, "{lanes} lanes, not {wanted}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

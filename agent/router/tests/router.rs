@@ -7,6 +7,7 @@ use std::time::Duration;
 use prometheus::Registry;
 use regent_core::{Epoch, MemberId};
 use regent_router::{Route, Router, RouterHandle, RouterOptions, Speaks, Token};
+use regent_testkit::{InTime as _, assert_in_time};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout};
@@ -73,7 +74,7 @@ async fn connect_read_only(router: &Router) -> TcpStream {
 /// The letter of the server that answers.
 async fn letter(stream: &mut TcpStream) -> char {
     let mut letter = [0];
-    timeout(PATIENCE, stream.read_exact(&mut letter)).await.expect("in time").expect("a server answers");
+    timeout(PATIENCE, stream.read_exact(&mut letter)).await.in_time("data or the end of the stream").expect("a server answers");
     char::from(letter[0])
 }
 
@@ -82,12 +83,12 @@ async fn log_in(stream: &mut TcpStream) {
     let login = [b'l'; 60];
     stream.write_all(&login).await.expect("sent");
     let mut echo = [0; 60];
-    timeout(PATIENCE, stream.read_exact(&mut echo)).await.expect("in time").expect("echo");
+    timeout(PATIENCE, stream.read_exact(&mut echo)).await.in_time("data or the end of the stream").expect("echo");
     assert_eq!(echo, login);
 }
 
 async fn is_reset(stream: &mut TcpStream) -> bool {
-    let read = timeout(PATIENCE, stream.read(&mut [0; 16])).await.expect("in time");
+    let read = timeout(PATIENCE, stream.read(&mut [0; 16])).await.in_time("data or the end of the stream");
     read.is_err_and(|error| error.kind() == ErrorKind::ConnectionReset)
 }
 
@@ -106,7 +107,7 @@ fn figure(registry: &Registry, name: &str, label: &str) -> f64 {
 async fn until(what: &str, mut check: impl FnMut() -> bool) {
     let end = Instant::now() + PATIENCE;
     while !check() {
-        assert!(Instant::now() < end, "not in time: {what}");
+        assert_in_time!(Instant::now() < end, "not in time: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -175,7 +176,7 @@ async fn a_client_that_spoke_first_while_it_was_held_is_heard() {
     handle.set(route(1, 1, &a, true));
     assert_eq!(letter(&mut client).await, 'A');
     let mut echo = [0; 14];
-    timeout(PATIENCE, client.read_exact(&mut echo)).await.expect("in time").expect("echo");
+    timeout(PATIENCE, client.read_exact(&mut echo)).await.in_time("data or the end of the stream").expect("echo");
     assert_eq!(&echo, b"startup packet");
 }
 
@@ -335,9 +336,9 @@ async fn a_server_never_hears_of_a_client_that_has_to_speak_first_and_does_not()
     assert!(stays_held(&mut slow).await && stays_held(&mut silent).await);
     assert!(timeout(Duration::from_millis(50), listener.accept()).await.is_err(), "a connection came for nothing");
     slow.write_all(&login[83..]).await.expect("sent");
-    let (mut server, _) = timeout(PATIENCE, listener.accept()).await.expect("in time").expect("connected");
+    let (mut server, _) = timeout(PATIENCE, listener.accept()).await.in_time("the connection").expect("connected");
     let mut got = vec![0; 84];
-    timeout(PATIENCE, server.read_exact(&mut got)).await.expect("in time").expect("the login");
+    timeout(PATIENCE, server.read_exact(&mut got)).await.in_time("data or the end of the stream").expect("the login");
     assert_eq!(got, login);
     drop(silent);
     assert_eq!(figure(&registry, "regent_router_connections", "read_write"), 1.0);
@@ -347,9 +348,9 @@ async fn a_server_never_hears_of_a_client_that_has_to_speak_first_and_does_not()
     let mut client = connect(&router).await;
     client.write_all(&cancel).await.expect("sent");
     drop(client);
-    let (mut server, _) = timeout(PATIENCE, listener.accept()).await.expect("in time").expect("connected");
+    let (mut server, _) = timeout(PATIENCE, listener.accept()).await.in_time("the connection").expect("connected");
     let mut got = Vec::new();
-    timeout(PATIENCE, server.read_to_end(&mut got)).await.expect("in time").expect("the request");
+    timeout(PATIENCE, server.read_to_end(&mut got)).await.in_time("data or the end of the stream").expect("the request");
     assert_eq!(got, cancel);
 }
 
@@ -390,7 +391,7 @@ async fn clients_do_not_say_themselves_from_where_they_come_where_the_router_doe
         let mut client = connect(&router).await;
         assert_eq!(letter(&mut client).await, 'A');
         client.write_all(b"PRO").await.expect("sent");
-        timeout(PATIENCE, client.read_exact(&mut [0; 3])).await.expect("in time").expect("echo");
+        timeout(PATIENCE, client.read_exact(&mut [0; 3])).await.in_time("data or the end of the stream").expect("echo");
         client.write_all(b"XY TCP4 10.9.8.7 10.0.0.1 40000 3307\r\n").await.expect("sent");
         assert_eq!(is_reset(&mut client).await, tells_origins);
         let refused = figure(&registry, "regent_router_refused_connections_total", "own_header");
@@ -459,7 +460,7 @@ async fn a_reset_of_the_server_reaches_the_client_as_a_reset_and_an_end_as_an_en
     let mut client = connect(&router).await;
     let (server, _) = listener.accept().await.expect("connected");
     drop(server);
-    assert_eq!(timeout(PATIENCE, client.read(&mut [0])).await.expect("in time").expect("clean"), 0);
+    assert_eq!(timeout(PATIENCE, client.read(&mut [0])).await.in_time("data or the end of the stream").expect("clean"), 0);
 }
 
 #[tokio::test]
@@ -500,7 +501,7 @@ async fn hundreds_of_held_connections_are_released_together_and_shutdown_resets_
     let mut clients = greeted.collect::<tokio::task::JoinSet<_>>().join_all().await;
     println!("200 released in {:?}", released.elapsed());
     // Their times are a bench's business: here a machine that stands still for a moment must not count.
-    assert!(released.elapsed() < Duration::from_secs(10));
+    assert_in_time!(released.elapsed() < Duration::from_secs(10), "{:?} since the release", released.elapsed());
     router.shutdown().await;
     for client in &mut clients {
         assert!(is_reset(client).await);

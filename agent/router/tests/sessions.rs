@@ -6,6 +6,7 @@ use std::time::Duration;
 use prometheus::Registry;
 use regent_core::{Epoch, MemberId};
 use regent_router::{Route, Router, RouterOptions, Token};
+use regent_testkit::InTime as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -37,7 +38,7 @@ impl Stage {
     /// The client's end, and the server's.
     async fn connect(&self) -> (TcpStream, TcpStream) {
         let client = TcpStream::connect(self.router.read_write()).await.expect("connect");
-        (client, timeout(PATIENCE, self.server.accept()).await.expect("in time").expect("accept").0)
+        (client, timeout(PATIENCE, self.server.accept()).await.in_time("the connection").expect("accept").0)
     }
 
     async fn log_in(&self) -> (TcpStream, TcpStream) {
@@ -50,7 +51,7 @@ impl Stage {
 
 async fn say(from: &mut TcpStream, to: &mut TcpStream) {
     from.write_all(&[7; 60]).await.expect("send");
-    timeout(PATIENCE, to.read_exact(&mut [0; 60])).await.expect("in time").expect("receive");
+    timeout(PATIENCE, to.read_exact(&mut [0; 60])).await.in_time("data or the end of the stream").expect("receive");
 }
 
 /// So many bytes and their end arrive at one who reads after a `pause`.
@@ -66,7 +67,7 @@ async fn pass(mut from: impl AsyncWrite + Unpin, mut to: impl AsyncRead + Unpin,
         sleep(pause).await;
         to.read_to_end(&mut got).await
     };
-    timeout(PATIENCE, async { tokio::try_join!(send, receive) }).await.expect("in time").expect("an orderly end");
+    timeout(PATIENCE, async { tokio::try_join!(send, receive) }).await.in_time("the transfer").expect("an orderly end");
     assert!(got == sent, "{} of {bytes} bytes, or others", got.len());
 }
 
@@ -78,7 +79,7 @@ async fn pass_both_ways((mut client, mut server): (TcpStream, TcpStream), bytes:
 async fn is_reset(mut stream: TcpStream) -> bool {
     timeout(PATIENCE, stream.read(&mut [0]))
         .await
-        .expect("in time")
+        .in_time("the reset")
         .is_err_and(|error| error.kind() == ErrorKind::ConnectionReset)
 }
 

@@ -11,6 +11,7 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use regent_supervisor::protocol::{Ask, Done, Event, FileContent, Start, StopMode};
+use regent_testkit::assert_in_time;
 use support::{Agent, BUDGET_MS, DEADLINE, STUBBORN, World, both, wait_for};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -67,7 +68,7 @@ fn an_exit_is_reported_at_once_and_its_orphans_are_gone_before() {
         assert_eq!(world.alive(), Vec::<String>::new());
         assert_eq!((exited.code, exited.signal), (Some(7), None));
         assert!(exited.tail.contains("last words"));
-        assert!(took < MS(5000), "{took:?}");
+        assert_in_time!(took < MS(5000), "{took:?}");
         eprintln!("{namespace}: exit reported after {took:?}");
     });
 }
@@ -120,7 +121,7 @@ fn an_agent_that_floods_and_never_reads_does_not_delay_the_kill() {
             while stream.write_all(hello.as_bytes()).is_ok() {}
         });
         wait_for("the kill", || world.alive().is_empty());
-        assert!(Instant::now() < deadline);
+        assert!(Instant::now() < deadline, "a late kill breaks fencing, so this is a failure and not a timeout");
         end.shutdown(Shutdown::Both).unwrap();
         flood.join().unwrap();
     });

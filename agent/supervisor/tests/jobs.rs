@@ -228,7 +228,7 @@ impl Drop for RealServer {
 
 #[test]
 fn a_real_mysqld_starts_below_its_root_and_is_killed_by_the_switch() {
-    let Some(root) = root_of("mysql") else { return eprintln!("skipped: no root file system of mysql") };
+    let Some(root) = root_of("mysql") else { return regent_testkit::skip("no root file system of mysql") };
     let server = RealServer::new(&root, &["/usr/sbin/mysqld", "--no-defaults"]);
     let mut agent = server.agent();
     let datadir = format!("--datadir={}", server.path("home/data"));
@@ -254,7 +254,7 @@ fn a_real_mysqld_starts_below_its_root_and_is_killed_by_the_switch() {
 
 #[test]
 fn a_real_postgres_starts_below_its_root_and_stops_fast() {
-    let Some(root) = root_of("postgres") else { return eprintln!("skipped: no root file system of postgres") };
+    let Some(root) = root_of("postgres") else { return regent_testkit::skip("no root file system of postgres") };
     let server = RealServer::new(&root, &["/usr/lib/postgresql/17/bin/postgres"]);
     let mut agent = server.agent();
     let data = server.path("home/data");
@@ -284,7 +284,7 @@ fn a_real_postgres_starts_below_its_root_and_stops_fast() {
 #[test]
 fn without_privileges_it_works_too() {
     if !rustix::process::geteuid().is_root() {
-        return;
+        return regent_testkit::skip("this test needs root");
     }
     let dir = tempfile::Builder::new().prefix("supervisor-user-").tempdir().unwrap();
     let program = dir.path().join("regent-supervisor");

@@ -8,6 +8,7 @@ use regent_core::{EngineKind, MemberId};
 
 use super::old::OldServer;
 use super::regent_of;
+use crate::ensure_in_time;
 
 /// On whose machine it runs.
 const SECOND: MemberId = MemberId(2);
@@ -59,7 +60,7 @@ pub(super) async fn play(old: &OldServer<'_>, mut replica: OldServer<'_>, filled
     for question in ["SELECT MAX(id) FROM shop.orders", "SELECT COUNT(*) FROM shop.orders"] {
         let all = old.way()?.texts(question).await?;
         while here.texts(question).await.ok().as_ref() != Some(&all) {
-            ensure!(Instant::now() < until, "it does not follow");
+            ensure_in_time!(Instant::now() < until, "it does not follow");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }

@@ -13,6 +13,7 @@ use super::old::OldServer;
 use super::snapshot::Snapshot;
 use super::{FIRST, adopt};
 use crate::cluster::Cluster;
+use crate::ensure_in_time;
 
 /// As the journal names them.
 const STEPS: [&str; 5] = ["begun", "stopped", "moved", "claiming", "adopted"];
@@ -67,7 +68,7 @@ fn kill_at(cluster: &Cluster, from: &str, step: &str, victim: Victim) -> Result<
         if child.try_wait()?.is_some() {
             break;
         }
-        ensure!(Instant::now() < until, "it was not reached");
+        ensure_in_time!(Instant::now() < until, "it was not reached");
         std::thread::sleep(Duration::from_millis(1));
     }
     let ended = child.wait_with_output()?;

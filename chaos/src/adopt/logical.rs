@@ -20,6 +20,7 @@ use super::old::OldServer;
 use super::postgres::{PASSWORD, SUPERUSER};
 use super::snapshot::Way;
 use crate::cluster::{Cluster, Source};
+use crate::ensure_in_time;
 
 /// What the scenes work on.
 struct Scene<'a> {
@@ -86,7 +87,7 @@ pub(super) async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
     }
     let rows = every_row(&Way::application(cluster, router), &told).await?;
     scene.say(&format!("the primary was killed: {rows}; roles, rights, definitions and sequences are the same"));
-    ensure!(options.interrupt || gap < GAP, "nobody could write for {gap:?}");
+    ensure_in_time!(options.interrupt || gap < GAP, "nobody could write for {gap:?}");
     Ok(())
 }
 
@@ -98,7 +99,7 @@ async fn until(what: &str, mut look: impl AsyncFnMut() -> Result<bool>) -> Resul
         if matches!(looked, Ok(true)) {
             return Ok(());
         }
-        ensure!(Instant::now() < limit, "{what}: not within {WHOLE:?} ({looked:?})");
+        ensure_in_time!(Instant::now() < limit, "{what}: not within {WHOLE:?} ({looked:?})");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

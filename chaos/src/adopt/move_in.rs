@@ -24,6 +24,7 @@ use super::old::{OldServer, write};
 use super::snapshot::{Session, Snapshot, Way};
 use super::{FIRST, postgres, provider};
 use crate::cluster::{Cluster, Source};
+use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 
 /// For all members to have copied, or to be whole again.
@@ -146,7 +147,7 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
     let member = Way::application(cluster, cluster.member(FIRST)?.ports.database);
     let until = Instant::now() + Duration::from_secs(30);
     while let Err(error) = member.texts("SELECT count(*) FROM moved").await {
-        ensure!(Instant::now() < until, "a member cannot be read: {error:#}");
+        ensure_in_time!(Instant::now() < until, "a member cannot be read: {error:#}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     ensure!(member.texts("INSERT INTO moved VALUES (0, 0)").await.is_err(), "a member takes writes");
@@ -237,7 +238,7 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
-    ensure!(gap < GAP, "nobody could write for {gap:?}");
+    ensure_in_time!(gap < GAP, "nobody could write for {gap:?}");
     Ok(())
 }
 
@@ -454,7 +455,7 @@ impl Writers {
     pub(super) async fn go_on(&self) -> Result<()> {
         let (before, until) = (self.written.load(Ordering::Relaxed), Instant::now() + Duration::from_secs(30));
         while self.written.load(Ordering::Relaxed) < before + 20 {
-            ensure!(Instant::now() < until, "nobody can write");
+            ensure_in_time!(Instant::now() < until, "nobody can write");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         Ok(())

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use regent_core::EngineKind;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::snapshot::{Snapshot, Way};
 use super::{FIRST, family, postgres};
 use crate::cluster::{Cluster, Source};
+use crate::ensure_in_time;
 
 /// Until it answers, or has ended.
 const STARTS: Duration = Duration::from_secs(60);
@@ -116,9 +117,7 @@ impl<'a> OldServer<'a> {
         let until = Instant::now() + STARTS;
         while way.texts("SELECT 1").await.is_err() {
             ensure!(self.runs()?, "the old server has ended");
-            if Instant::now() > until {
-                bail!("the old server does not answer");
-            }
+            ensure_in_time!(Instant::now() < until, "the old server does not answer");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         Ok(())
@@ -133,7 +132,7 @@ impl<'a> OldServer<'a> {
         }
         let until = Instant::now() + STARTS;
         while self.runs()? {
-            ensure!(Instant::now() < until, "the old server does not stop");
+            ensure_in_time!(Instant::now() < until, "the old server does not stop");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         Ok(())

@@ -22,6 +22,7 @@ use super::move_in::{Told, Writers, change_settings, every_row, regentctl, words
 use super::postgres;
 use super::snapshot::Way;
 use crate::cluster::Cluster;
+use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 use restored::restore;
 
@@ -170,9 +171,9 @@ async fn exchange(one: &Cluster, two: &Cluster, writers: Writers, say: &impl Fn(
     one.wait_healthy(WHOLE).await?;
     two.wait_until("the site that served follows", WHOLE, |view| follow(view, two.databases().count())).await?;
     say(&format!("the sites have changed places; no writer waited longer than {:.2} s", gap.as_secs_f64()));
-    ensure!(gap < GAP, "nobody could write for {gap:?}");
     let told = writers.stop().await?;
     say(&every_row(&Way::application(one, routers(one)[0]), &told).await?);
+    ensure_in_time!(gap < GAP, "nobody could write for {gap:?}");
     Ok(())
 }
 
@@ -247,7 +248,7 @@ async fn write(cluster: &Cluster, writer: u32) -> Result<()> {
     let (way, until) = (Way::application(cluster, routers(cluster)[0]), Instant::now() + GAP);
     let insert = format!("INSERT INTO moved VALUES ({writer}, 1)");
     while let Err(error) = way.texts(&insert).await {
-        ensure!(Instant::now() < until, "write to the site that is left: {error:#}");
+        ensure_in_time!(Instant::now() < until, "write to the site that is left: {error:#}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     Ok(())
@@ -278,7 +279,7 @@ async fn change(cluster: &Cluster, what: &str, args: &[&str]) -> Result<()> {
             println!("         {}", words(&done).trim().replace('\n', "\n         "));
             return Ok(());
         }
-        ensure!(Instant::now() < until, "regentctl {what}: {}", words(&done));
+        ensure_in_time!(Instant::now() < until, "regentctl {what}: {}", words(&done));
         println!("         refused: {}", words(&done).trim());
         tokio::time::sleep(Duration::from_secs(1)).await;
     }

@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use regent_core::MemberId;
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
 use sqlx::{ConnectOptions as _, Row as _, raw_sql};
 use tokio::time::sleep;
 
 use super::Cluster;
+use crate::ensure_in_time;
 
 /// For a replica to replay its primary's checkpoint.
 const REPLAYED: Duration = Duration::from_secs(20);
@@ -26,7 +27,7 @@ impl Cluster {
             let mut session = self.superuser(replica.id).await?;
             let deadline = Instant::now() + REPLAYED;
             while checkpoint(&mut session).await? < wanted {
-                ensure!(Instant::now() < deadline, "{} did not replay the checkpoint of {primary}", replica.id);
+                ensure_in_time!(Instant::now() < deadline, "{} did not replay the checkpoint of {primary}", replica.id);
                 sleep(Duration::from_millis(10)).await;
             }
         }

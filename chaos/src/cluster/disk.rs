@@ -11,13 +11,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use rand::Rng as _;
 use regent_core::MemberId;
 
 use super::command::run;
 use super::layout::{Layout, Member};
 use super::{Cluster, Killed};
+use crate::ensure_in_time;
 
 /// Room for each member; only what is written takes any.
 const SIZE: &str = "6G";
@@ -98,9 +99,7 @@ fn wait_until_free(image: &Path) -> Result<()> {
         if used.stdout.is_empty() {
             return Ok(());
         }
-        if Instant::now() > until {
-            bail!("{} is in use still: {}", image.display(), String::from_utf8_lossy(&used.stdout));
-        }
+        ensure_in_time!(Instant::now() < until, "{} is in use still: {}", image.display(), String::from_utf8_lossy(&used.stdout));
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -297,7 +297,7 @@ mod tests {
     fn wait_for(what: &str, mut accept: impl FnMut() -> bool) {
         let deadline = Instant::now() + Duration::from_secs(10);
         while !accept() {
-            assert!(Instant::now() < deadline, "no {what} within 10 s");
+            regent_testkit::assert_in_time!(Instant::now() < deadline, "no {what} within 10 s");
             std::thread::sleep(Duration::from_millis(5));
         }
     }

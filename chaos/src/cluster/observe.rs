@@ -16,7 +16,9 @@ use tokio::time::timeout;
 
 use super::Cluster;
 use super::health::missing_for_health;
+use crate::ensure_in_time;
 use crate::http;
+use crate::verdict::{Timeout, is_timeout};
 
 /// Pause between two looks.
 const POLL: Duration = Duration::from_millis(15);
@@ -54,7 +56,7 @@ impl Cluster {
         let member = self.member(id)?;
         timeout(LOOK, get_at(SocketAddr::new(member.host, member.ports.api), path))
             .await
-            .map_err(|_| anyhow!("no answer within {LOOK:?}"))
+            .with_context(|| format!("no answer within {LOOK:?}"))
             .and_then(|answer| answer)
             .with_context(|| format!("ask the agent of {id} at {}", member.api_address()))
     }
@@ -75,10 +77,10 @@ impl Cluster {
                         best = Some((rank, view));
                     }
                 }
-                Err(error) => errors.push(format!("{error:#}")),
+                Err(error) => errors.push(error),
             }
         }
-        best.map(|(_, view)| view).ok_or_else(|| anyhow!("no agent answers: {}", errors.join("; ")))
+        best.map(|(_, view)| view).ok_or_else(|| no_answer(&errors))
     }
 
     /// Waits until the newest view is as it should be. `what` completes "waited … for".
@@ -138,12 +140,17 @@ impl Cluster {
                 },
                 Err(error) => format!("{error:#}"),
             };
-            if Instant::now() >= until {
-                bail!("waited {deadline:?} in vain for {what}: {last}");
-            }
+            ensure_in_time!(Instant::now() < until, "waited {deadline:?} in vain for {what}: {last}");
             tokio::time::sleep(POLL).await;
         }
     }
+}
+
+/// The error when no agent answers. It is a timeout if any agent was only late: the others may be down on purpose.
+fn no_answer(errors: &[anyhow::Error]) -> anyhow::Error {
+    let messages: Vec<String> = errors.iter().map(|error| format!("{error:#}")).collect();
+    let message = format!("no agent answers: {}", messages.join("; "));
+    if errors.iter().any(is_timeout) { Timeout(message).into() } else { anyhow!(message) }
 }
 
 /// One GET on the API of an agent, without a deadline: status and body.

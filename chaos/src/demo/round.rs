@@ -12,6 +12,7 @@ use regent_core::view::ClusterView;
 use super::HEALTH;
 use crate::checker::largest_gap;
 use crate::cluster::{Cluster, member_of};
+use crate::ensure_in_time;
 use crate::record::Record;
 use crate::report::EventReport;
 
@@ -80,9 +81,7 @@ impl Round {
     async fn measure(&mut self, record: &Record) -> Result<()> {
         let until = Instant::now() + FIRST_ACK;
         while record.last_ack().is_none_or(|ack| ack.at_ns <= self.fault_ns) {
-            if Instant::now() > until {
-                anyhow::bail!("the cluster is healthy but no write was acknowledged for {FIRST_ACK:?}");
-            }
+            ensure_in_time!(Instant::now() < until, "the cluster is healthy but no write was acknowledged for {FIRST_ACK:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let before = u64::try_from(BEFORE.as_nanos()).unwrap_or(0);

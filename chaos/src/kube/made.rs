@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use tokio::time::sleep;
 
 use super::Options;
 use super::kubectl::Kubectl;
 use super::setting::Setting;
+use crate::verdict::Timeout;
 use crate::workload::prepare_table;
 
 /// Longest time until somebody takes writes.
@@ -24,7 +25,9 @@ pub(super) async fn make(kubectl: Kubectl, file: &Path, options: &Options) -> Re
     let setting = loop {
         match Setting::find(kubectl.clone(), options).await {
             Ok(setting) => break setting,
-            Err(error) if began.elapsed() > FIRST_WRITE => return Err(error.context("wait for what the controllers make")),
+            Err(error) if began.elapsed() > FIRST_WRITE => {
+                bail!(Timeout(format!("wait for what the controllers make: {error:#}")))
+            }
             Err(_) => sleep(POLL).await,
         }
     };

@@ -16,6 +16,7 @@ use super::setting::{Pod, Setting, started_again};
 use super::slice::SliceWatch;
 use super::strike::Strike;
 use crate::checker::largest_gap;
+use crate::ensure_in_time;
 use crate::record::{Ack, Record};
 use crate::report::EventReport;
 
@@ -160,9 +161,7 @@ impl Round<'_> {
     async fn first_ack(&self, since_ns: u64) -> Result<()> {
         let until = Instant::now() + SERVED;
         while self.record.last_ack().is_none_or(|ack| ack.at_ns <= since_ns) {
-            if Instant::now() > until {
-                bail!("a primary serves, but no write was acknowledged for {SERVED:?}");
-            }
+            ensure_in_time!(Instant::now() < until, "a primary serves, but no write was acknowledged for {SERVED:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         Ok(())

@@ -16,6 +16,7 @@ use super::kubectl::Kubectl;
 use super::login::Login;
 use super::proxy::Proxy;
 use crate::cluster::{get_at, missing};
+use crate::ensure_in_time;
 use crate::workload::{Identity, Target, Targets};
 
 /// Port of the agents' API in every pod.
@@ -160,9 +161,7 @@ impl Setting {
                 },
                 Err(error) => format!("{error:#}"),
             };
-            if Instant::now() >= until {
-                bail!("waited {deadline:?} in vain for {what}: {last}");
-            }
+            ensure_in_time!(Instant::now() < until, "waited {deadline:?} in vain for {what}: {last}");
             sleep(LOOK_AGAIN).await;
         }
     }
@@ -187,9 +186,7 @@ impl Setting {
                 },
                 Err(error) => format!("{error:#}"),
             };
-            if Instant::now() >= until {
-                bail!("waited {deadline:?} in vain for health: {last}");
-            }
+            ensure_in_time!(Instant::now() < until, "waited {deadline:?} in vain for health: {last}");
             sleep(POLL).await;
         }
     }

@@ -17,6 +17,7 @@ use super::setting::{Pod, Setting, started_again};
 use super::switch::Switches;
 use super::wish::Wish;
 use super::{Fault, Options};
+use crate::ensure_in_time;
 
 /// Longest time until a controller has gone, or is there.
 const CONTROLLER: Duration = Duration::from_secs(310);
@@ -205,9 +206,11 @@ impl<'a> Strike<'a> {
         let (ordered, later) = (Instant::now(), Later::order(self.setting, &self.pod.name, API_GONE + missed).await?);
         self.later.get_or_init(|| later);
         self.stop_api().await?;
-        if ordered.elapsed() > API_GONE {
-            bail!("the API server took {:?} to stop, and may take {API_GONE:?}", ordered.elapsed());
-        }
+        ensure_in_time!(
+            ordered.elapsed() < API_GONE,
+            "the API server took {:?} to stop, and may take {API_GONE:?}",
+            ordered.elapsed()
+        );
         Ok(())
     }
 

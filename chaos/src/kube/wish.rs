@@ -2,12 +2,13 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::Fault;
 use super::setting::Setting;
+use crate::ensure_in_time;
 
 /// Longest time until a wish is fulfilled: every pod is replaced, and copies come back one by one.
 const PATIENCE: Duration = Duration::from_secs(900);
@@ -114,9 +115,7 @@ async fn settled(setting: &Setting, words: &str) -> Result<()> {
             Ok(object) => object["status"]["says"].as_str().unwrap_or_default().to_owned(),
             Err(error) => format!("{error:#}"),
         };
-        if Instant::now() > until {
-            bail!("Database {} is not as wanted after {PATIENCE:?}: {said}", setting.cluster);
-        }
+        ensure_in_time!(Instant::now() < until, "Database {} is not as wanted after {PATIENCE:?}: {said}", setting.cluster);
         sleep(POLL).await;
     }
 }

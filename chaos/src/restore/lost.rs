@@ -50,7 +50,8 @@ impl Scene {
             if told.doing == EXCHANGES {
                 break;
             }
-            ensure!(!told.over && Instant::now() < until, "the data were never exchanged: {told:?}");
+            ensure!(!told.over, "the data were never exchanged: {told:?}");
+            ensure_in_time!(Instant::now() < until, "the exchange has not begun: {told:?}");
             sleep(LOOK).await;
         }
         sleep(AGREED).await;

@@ -18,6 +18,7 @@ use super::archives::{Archives, Place};
 use super::scratch::{Scratch, regent};
 use super::{AGAIN, HEALTH, STORED};
 use crate::cluster::Cluster;
+use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 use crate::record::{Outcome, Record};
 use crate::workload::{FIRST_TABLE, Load, Session, Targets, Workload, prepare_table};
@@ -65,7 +66,7 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
     let settings = cluster.settings_file(cluster.databases().next().context("a member")?.id)?;
     let (began, until) = (Instant::now(), Instant::now() + STORED * 5);
     while !regent(cluster, &settings, &["restore", "--dry-run", "--latest"]).await?.1.contains("MiB, tried out") {
-        ensure!(Instant::now() < until, "no backup after {:?}", STORED * 5);
+        ensure_in_time!(Instant::now() < until, "no backup after {:?}", STORED * 5);
         sleep(AGAIN).await;
     }
     println!("{:.0} s until {} MiB were backed up and tried out", began.elapsed().as_secs_f64(), options.mib);
@@ -133,7 +134,7 @@ async fn settled(cluster: &Cluster) -> Result<()> {
         if rests && !now.bases.is_empty() && now.doing.is_empty() {
             return Ok(());
         }
-        ensure!(Instant::now() < until, "the store does not come to rest");
+        ensure_in_time!(Instant::now() < until, "the store does not come to rest");
         sleep(Duration::from_secs(INTERVAL + 1)).await;
     }
 }
@@ -142,7 +143,7 @@ async fn settled(cluster: &Cluster) -> Result<()> {
 async fn just_before_the_next_round(cluster: &Cluster) -> Result<()> {
     let (before, until) = (told(cluster).await?.stored_ms, Instant::now() + STORED);
     while told(cluster).await?.stored_ms == before {
-        ensure!(Instant::now() < until, "no log is stored for {STORED:?}");
+        ensure_in_time!(Instant::now() < until, "no log is stored for {STORED:?}");
         sleep(Duration::from_millis(20)).await;
     }
     let stored = Duration::from_millis(told(cluster).await?.stored_ms.context("an instant")?);

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::{AGAIN, HEALTH, Lost, STORED, Scene, WRITES, judge, say};
 use crate::cluster::run_shown;
+use crate::ensure_in_time;
 use crate::workload::{Load, Workload};
 
 /// A wish is answered within this, s.
@@ -20,7 +21,8 @@ impl Scene {
     pub(super) async fn bring_back_running(&self, wish: &str, last: u64) -> Result<()> {
         let began = Instant::now();
         let plan = self.ctl(&["restore", wish, "--dry-run"]).await?;
-        ensure!(plan.contains("dry run") && began.elapsed().as_secs_f64() < ANSWERED, "{plan}");
+        ensure!(plan.contains("dry run"), "{plan}");
+        ensure_in_time!(began.elapsed().as_secs_f64() < ANSWERED, "the dry run took {:?}", began.elapsed());
         say("answered what would be restored", began);
         let whole = Instant::now();
         if let Some(lost) = self.options.lose {
@@ -62,7 +64,7 @@ impl Scene {
         // The new life has backups of its own.
         let began = Instant::now();
         while !self.ctl(&["backup", "status"]).await.is_ok_and(|said| said.contains("restorable")) {
-            ensure!(began.elapsed() < STORED, "no backup of the restored cluster");
+            ensure_in_time!(began.elapsed() < STORED, "no backup of the restored cluster");
             sleep(AGAIN).await;
         }
         say("restorable again", began);
@@ -78,7 +80,7 @@ impl Scene {
             match (status["over"].as_bool(), status["error"].as_str()) {
                 (Some(true), Some("")) => return Ok(()),
                 (Some(true), error) => bail!("the restore has failed: {error:?}: {}", status["said"]),
-                _ => ensure!(Instant::now() < until, "the restore has not ended: {said}"),
+                _ => ensure_in_time!(Instant::now() < until, "the restore has not ended: {said}"),
             }
             sleep(AGAIN).await;
         }

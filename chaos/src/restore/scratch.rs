@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
+use crate::verdict::Timeout;
 use crate::workload::{Session, TABLE, Target, Targets};
 
 /// Ports of a member that the cluster does not have.
@@ -115,7 +116,7 @@ impl<'a> Scratch<'a> {
             };
             match asked.await {
                 Ok(rows) => break rows,
-                Err(error) if Instant::now() > until => bail!("the restored database does not serve: {error}"),
+                Err(error) if Instant::now() > until => bail!(Timeout(format!("the restored database does not serve: {error}"))),
                 Err(_) => sleep(AGAIN).await,
             }
         };

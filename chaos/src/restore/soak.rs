@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use age::secrecy::ExposeSecret as _;
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use jiff::{SignedDuration, Timestamp};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -28,6 +28,7 @@ use super::bucket::{Bucket, Mood};
 use super::scratch::{Scratch, regent};
 use super::{HEALTH, STORED, judge};
 use crate::cluster::Cluster;
+use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 use crate::record::Record;
 use crate::workload::{FIRST_TABLE, Load, Targets, Workload, prepare_table};
@@ -253,7 +254,7 @@ impl Soak<'_> {
             if said.contains(words) {
                 return Ok(());
             }
-            ensure!(Instant::now() < until, "{wish} is not possible after {} s: {said}", STORED.as_secs());
+            ensure_in_time!(Instant::now() < until, "{wish} is not possible after {} s: {said}", STORED.as_secs());
             sleep(AGAIN).await;
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow};
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::{Method, Request};
@@ -71,15 +71,15 @@ pub async fn change_settings(cluster: &Cluster, settings: &str) -> Result<()> {
 
 async fn order(cluster: &Cluster, method: Method, path: &str, body: &str) -> Result<()> {
     let token = std::fs::read_to_string(cluster.token_file()).context("read the API's token")?;
-    let mut last = String::from("the cluster has no members");
+    let mut last = anyhow!("the cluster has no members");
     for member in cluster.members() {
         match timeout(DEADLINE, send(member, method.clone(), path, token.trim(), body)).await {
             Ok(Ok(())) => return Ok(()),
-            Ok(Err(error)) => last = format!("{}: {error:#}", member.name),
-            Err(_) => last = format!("{}: no answer within {DEADLINE:?}", member.name),
+            Ok(Err(error)) => last = error.context(member.name.clone()),
+            Err(late) => last = anyhow!(late).context(format!("{}: no answer within {DEADLINE:?}", member.name)),
         }
     }
-    bail!("no agent took the order {path}: {last}")
+    Err(last.context(format!("no agent took the order {path}")))
 }
 
 async fn send(member: &Member, method: Method, path: &str, token: &str, body: &str) -> Result<()> {

@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use tokio::time::sleep;
 
 use super::Round;
+use crate::ensure_in_time;
 use crate::workload::Load;
 
 /// The member that was appointed dies before it serves: the third takes over, or it comes back.
@@ -22,9 +23,7 @@ pub(super) async fn appointed_killed(round: &mut Round<'_>) -> Result<()> {
         {
             break appointed;
         }
-        if Instant::now() > deadline {
-            bail!("nobody was appointed after the primary's server was killed");
-        }
+        ensure_in_time!(Instant::now() < deadline, "nobody was appointed after the primary's server was killed");
         sleep(Duration::from_millis(1)).await;
     };
     // A promotion takes some 20 ms, and it tidies up afterwards.

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::Round;
 use crate::cluster::Part;
+use crate::ensure_in_time;
 
 /// For a process that was told to stop to end: only ends a hang.
 const ENDED: Duration = Duration::from_secs(60);
@@ -86,7 +87,7 @@ pub(super) async fn primary_told_to_stop(round: &mut Round<'_>, part: Part) -> R
     ensure!(reason == Some(AppointReason::Switchover), "{primary} should have handed over; appointed by {reason:?}");
     let deadline = Instant::now() + ENDED;
     while round.cluster.starts(primary, part)? == starts {
-        ensure!(Instant::now() < deadline, "the {part:?} of {primary} has not ended {ENDED:?} after it handed over");
+        ensure_in_time!(Instant::now() < deadline, "the {part:?} of {primary} has not ended {ENDED:?} after it handed over");
         sleep(Duration::from_millis(10)).await;
     }
     Ok(())

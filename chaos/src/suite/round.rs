@@ -11,6 +11,7 @@ use regent_core::{Epoch, MemberId};
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, Killed};
+use crate::ensure_in_time;
 use crate::record::{Ack, Record};
 use crate::report::EventReport;
 use crate::workload::{Load, Session, Targets, Workload};
@@ -135,7 +136,7 @@ impl<'a> Round<'a> {
         let deadline = Instant::now() + RESTARTED;
         // Before that the last report of the old one still looks healthy.
         while self.cluster.server_pids(member)?.first().is_none_or(|pid| killed.pids.contains(pid)) {
-            ensure!(Instant::now() < deadline, "the server of {member} was not started again");
+            ensure_in_time!(Instant::now() < deadline, "the server of {member} was not started again");
             sleep(POLL).await;
         }
         Ok(())
@@ -176,7 +177,7 @@ impl<'a> Round<'a> {
     async fn until(&self, what: &str, patience: Duration, mut done: impl FnMut(&Self) -> bool) -> Result<()> {
         let deadline = Instant::now() + patience;
         while !done(self) {
-            ensure!(Instant::now() < deadline, "waited {patience:?} in vain for {what}: {:?}", self.record.totals());
+            ensure_in_time!(Instant::now() < deadline, "waited {patience:?} in vain for {what}: {:?}", self.record.totals());
             sleep(POLL).await;
         }
         Ok(())

@@ -16,6 +16,7 @@ use super::round::Round;
 use super::{Fault, Options, crowd};
 use crate::checker::{Appointments, Oracle, largest_gap};
 use crate::cluster::{Cluster, Isolation, Profile, member_of};
+use crate::ensure_in_time;
 use crate::record::Record;
 use crate::report::{Conditions, EventReport, Report};
 use crate::workload::{CLIENTS, FIRST_TABLE, Load, Observer, Session, Targets, Workload, prepare_table, verify};
@@ -321,7 +322,11 @@ impl Stage {
         let until = Instant::now() + ROUTED;
         for target in &self.targets.members {
             while let Err(error) = self.led_to_the_primary(target.router).await {
-                ensure!(Instant::now() < until, "the router of m{} does not lead to the primary: {error:#}", target.member);
+                ensure_in_time!(
+                    Instant::now() < until,
+                    "the router of m{} does not lead to the primary: {error:#}",
+                    target.member
+                );
                 sleep(AGAIN).await;
             }
         }

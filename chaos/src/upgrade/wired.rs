@@ -10,6 +10,7 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
+use crate::ensure_in_time;
 
 /// The door closes half a minute after the last member says that it verifies.
 const CLOSES: Duration = Duration::from_secs(90);
@@ -36,7 +37,7 @@ pub(super) async fn closes(cluster: &Cluster, primary: MemberId) -> Result<Durat
 pub(super) async fn opens(cluster: &Cluster, primary: MemberId) -> Result<Duration> {
     let begun = Instant::now();
     while let Some(refused) = enter(cluster, primary).await? {
-        ensure!(begun.elapsed() < CLOSES, "{primary} shuts older agents out: {refused}");
+        ensure_in_time!(begun.elapsed() < CLOSES, "{primary} shuts older agents out: {refused}");
         sleep(POLL).await;
     }
     Ok(begun.elapsed())

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use regent_core::EngineKind;
 use tokio::time::{Instant, sleep};
 
@@ -10,6 +10,7 @@ use super::session::{Session, TABLE};
 use super::targets::{Target, Targets};
 use crate::checker::{MemberCheck, Presence};
 use crate::record::{Outcomes, Record};
+use crate::verdict::Timeout;
 
 /// Ids of one query.
 const CHUNK: u64 = 50_000;
@@ -69,7 +70,7 @@ async fn execute_anywhere(targets: &Targets, sql: &str, patience: Duration) -> R
         }
         sleep(Duration::from_millis(50)).await;
     }
-    Err(last.context(format!("no router led to a primary within {patience:?}")))
+    bail!(Timeout(format!("no router led to a primary within {patience:?}: {last:#}")))
 }
 
 /// Compares the ids in `(after, newest]` on each of `members` with the record, and with each other. Call it while nobody

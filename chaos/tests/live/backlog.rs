@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
+use regent_chaos::ensure_in_time;
 use regent_chaos::suite::change_settings;
 use regent_chaos::workload::{Load, Session, Workload};
 use regent_core::{EngineKind, MemberId};
@@ -25,7 +26,7 @@ impl Day {
         let braked = async {
             let asked = Instant::now();
             while self.metric(primary, "regent_commit_delay_seconds", "").await? < 0.03 {
-                ensure!(asked.elapsed() < SHOWN, "commits of {primary} are not slowed down");
+                ensure_in_time!(asked.elapsed() < SHOWN, "commits of {primary} are not slowed down");
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
             self.waits(primary, true).await?;
@@ -69,7 +70,7 @@ impl Day {
             if (told > 0) == wanted {
                 return Ok(());
             }
-            ensure!(asked.elapsed() < SHOWN, "{name} of {member} is {told}");
+            ensure_in_time!(asked.elapsed() < SHOWN, "{name} of {member} is {told}");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
+use regent_chaos::ensure_in_time;
 use regent_chaos::workload::{Load, Session, Workload};
 
 use super::{ANSWERED, Day, SHOWN, WHOLE};
@@ -44,7 +45,7 @@ impl Day {
             if told.as_ref().is_ok_and(|limit| *limit == PLACES) {
                 break;
             }
-            ensure!(asked.elapsed() < SHOWN, "the limit is not what it was: {told:?}");
+            ensure_in_time!(asked.elapsed() < SHOWN, "the limit is not what it was: {told:?}");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         self.limit("DEFAULT").await?;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use regent_chaos::cluster::Cluster;
+use regent_chaos::ensure_in_time;
 use regent_core::EngineKind;
 
 /// For replicas to come so often.
@@ -113,7 +114,7 @@ pub(crate) async fn hears_nothing(cluster: &Cluster) -> Result<()> {
     let stranger = Stranger::start(cluster, cluster.member(primary)?.database_address().parse()?)?;
     let until = Instant::now() + COME;
     while stranger.came() < TIMES {
-        ensure!(Instant::now() < until, "nobody came to the stopped member's address: {}", stranger.log());
+        ensure_in_time!(Instant::now() < until, "nobody came to the stopped member's address: {}", stranger.log());
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     let log = stranger.log();

@@ -22,6 +22,7 @@ use regent_controller::cluster::secrets::Tokens;
 use regent_controller::events::Events;
 use regent_controller::metrics::Metrics;
 use regent_controller::webhook::serving::Serving;
+use regent_testkit::assert_in_time;
 use serde_json::{Value, json};
 
 /// The longest that anything may take.
@@ -102,7 +103,7 @@ pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T
         if let Some(found) = look().await {
             return found;
         }
-        assert!(Instant::now() < end, "not within {LIMIT:?}: {what}");
+        assert_in_time!(Instant::now() < end, "not within {LIMIT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

@@ -16,6 +16,7 @@ use redb::StorageBackend;
 use redb::backends::InMemoryBackend;
 use regent_core::MemberId;
 use regent_core::state::Command;
+use regent_testkit::assert_in_time;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
@@ -114,7 +115,7 @@ async fn a_stalled_disk_stalls_no_reader_and_no_appender() {
     let id = LogId::new(leader.to_committed(), 0);
     log.append([Entry::new_blank(id)], IOFlushed::signal(sender)).await.unwrap();
     assert_eq!(log.try_get_log_entries(0..1).await.unwrap().len(), 1);
-    assert!(begin.elapsed() < Duration::from_millis(2_000), "{:?}", begin.elapsed());
+    assert_in_time!(begin.elapsed() < Duration::from_millis(2_000), "{:?}", begin.elapsed());
     receiver.await.unwrap().unwrap();
     assert!(begin.elapsed() >= Duration::from_millis(3_000));
     trouble.stall_ms.store(0, Ordering::SeqCst);
@@ -133,7 +134,7 @@ async fn a_stalled_disk_stalls_no_purge_and_no_truncation() {
     let begin = Instant::now();
     log.truncate_after(Some(id(6))).await.unwrap();
     log.purge(id(3)).await.unwrap();
-    assert!(begin.elapsed() < Duration::from_millis(2_000), "{:?}", begin.elapsed());
+    assert_in_time!(begin.elapsed() < Duration::from_millis(2_000), "{:?}", begin.elapsed());
     assert_eq!(log.try_get_log_entries(0..9).await.unwrap().len(), 3);
     trouble.stall_ms.store(0, Ordering::SeqCst);
     disk.close();

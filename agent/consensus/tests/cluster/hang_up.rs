@@ -7,6 +7,7 @@ use bytes::Bytes;
 use regent_consensus::{Consensus, Options, PeerHandler};
 use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest};
+use regent_testkit::InTime as _;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
@@ -52,6 +53,6 @@ async fn a_donor_is_not_left_half_prepared_by_a_receiver_that_hangs_up() {
     // A new connection takes longer than the end of the old one.
     cluster.member(2).call(MemberId(3), PeerRequest::MemberStatus, SOON).await.unwrap();
     donor.is_prepared.notify_one();
-    timeout(SOON, donor.may_clean_up.notified()).await.expect("the donor learns that nobody reads");
+    timeout(SOON, donor.may_clean_up.notified()).await.in_time("the donor learns that nobody reads");
     cluster.shutdown().await;
 }

@@ -13,6 +13,7 @@ use regent_consensus::{Agreed, Consensus, Leadership, Options, PeerHandler, Timi
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::state::{Command, Created, MemberInfo};
 use regent_core::{EngineKind, MemberId, Settings};
+use regent_testkit::InTime as _;
 use tempfile::TempDir;
 use tokio::io::AsyncReadExt;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -261,7 +262,7 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(SOON, agreed).await.expect("a leader that all know")
+        tokio::time::timeout(SOON, agreed).await.in_time("a leader that all know")
     }
 
     /// The leader, once a majority has confirmed it; its state is the newest then.
@@ -274,7 +275,7 @@ impl Cluster {
                 }
             }
         };
-        tokio::time::timeout(2 * SOON, confirmed).await.expect("a leader that a majority confirms")
+        tokio::time::timeout(2 * SOON, confirmed).await.in_time("a leader that a majority confirms")
     }
 
     pub fn member(&self, id: u64) -> &Consensus {
@@ -318,13 +319,13 @@ pub async fn free_port() -> SocketAddr {
 pub async fn wait_leadership(member: &Consensus, mut wanted: impl FnMut(&Leadership) -> bool) -> Leadership {
     let mut leadership = member.leadership();
     let found = tokio::time::timeout(SOON, leadership.wait_for(|seen| wanted(seen))).await;
-    *found.expect("leadership in time").unwrap()
+    *found.in_time("the expected leadership").unwrap()
 }
 
 pub async fn wait_state(member: &Consensus, mut wanted: impl FnMut(&Agreed) -> bool) -> Agreed {
     let mut state = member.state();
     let found = tokio::time::timeout(SOON, state.wait_for(|seen| wanted(seen))).await;
-    found.expect("state in time").unwrap().clone()
+    found.in_time("the expected state").unwrap().clone()
 }
 
 pub fn create(size: u64) -> Command {

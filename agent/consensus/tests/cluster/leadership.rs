@@ -3,6 +3,7 @@ use std::time::{Duration, Instant};
 use regent_consensus::{ProposeError, ReadError};
 use regent_core::MemberId;
 use regent_core::state::Applied;
+use regent_testkit::{InTime as _, assert_in_time};
 
 use crate::harness::{Cluster, SOON, pause, wait_leadership, wait_state};
 
@@ -91,7 +92,7 @@ async fn a_read_needs_a_majority_that_answers_after_it_began() {
     let begin = Instant::now();
     let limit = Duration::from_millis(150);
     assert!(cluster.member(leader).read_index(limit).await.is_err());
-    assert!(begin.elapsed() < limit + Duration::from_secs(3), "{:?}", begin.elapsed());
+    assert_in_time!(begin.elapsed() < limit + Duration::from_secs(3), "{:?}", begin.elapsed());
     tokio::time::sleep(Duration::from_millis(2 * cluster.timings.election_max_ms)).await;
     assert!(cluster.member(leader).read_index(limit).await.is_err());
     cluster.isolate(leader, false);
@@ -186,6 +187,6 @@ async fn a_new_leader_reaches_members_that_are_too_far_away_for_a_handshake_in_e
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(SOON, reads).await.expect("a round that a majority answers");
+    tokio::time::timeout(SOON, reads).await.in_time("a round that a majority answers");
     cluster.shutdown().await;
 }

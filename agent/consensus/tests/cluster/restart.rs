@@ -2,6 +2,7 @@ use std::time::Duration;
 
 use regent_consensus::{Consensus, IdentityError, StartError};
 use regent_core::MemberId;
+use regent_testkit::{InTime as _, assert_in_time};
 
 use crate::harness::{Cluster, SOON, pause, wait_leadership, wait_state};
 
@@ -36,7 +37,7 @@ async fn a_log_that_forgot_its_past_has_the_state_still() {
     cluster.member(2).forget_past(SOON).await.unwrap();
     let until = tokio::time::Instant::now() + SOON;
     while cluster.member(2).metrics().purged < index {
-        assert!(tokio::time::Instant::now() < until, "{:?}", cluster.member(2).metrics());
+        assert_in_time!(tokio::time::Instant::now() < until, "{:?}", cluster.member(2).metrics());
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     cluster.stop(2).await;
@@ -126,7 +127,7 @@ async fn a_dropped_member_lets_go_of_its_directory() {
             }
         }
     };
-    let member = tokio::time::timeout(SOON, again).await.unwrap();
+    let member = tokio::time::timeout(SOON, again).await.in_time("the restart");
     assert_eq!(*failure.borrow(), None);
     cluster.members.insert(3, member);
     cluster.leader().await;

@@ -3,6 +3,7 @@ use std::time::{Duration, Instant};
 use regent_consensus::{CallError, Consensus, Tls, certs};
 use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest};
+use regent_testkit::assert_in_time;
 
 use crate::harness::{CLUSTER, Cluster, SOON, free_port};
 
@@ -77,7 +78,7 @@ async fn a_call_never_waits_longer_than_its_timeout() {
     let timed = async |cluster: &Cluster, to: u64, request: PeerRequest| {
         let begin = Instant::now();
         let reply = cluster.member(1).call(MemberId(to), request, limit).await;
-        assert!(begin.elapsed() < limit + MACHINE, "{:?}", begin.elapsed());
+        assert_in_time!(begin.elapsed() < limit + MACHINE, "{:?}", begin.elapsed());
         reply
     };
     assert!(cluster.member(1).call(MemberId(2), PeerRequest::MemberStatus, SOON).await.is_ok());

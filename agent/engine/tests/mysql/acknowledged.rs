@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use regent_core::MemberId;
 use regent_engine::{Fault, SyncRule};
+use regent_testkit::InTime as _;
 
 use super::support::cluster::Cluster;
 use super::support::sql::{becomes, hangs, insert, number, run};
@@ -66,7 +67,7 @@ async fn degrading_releases_commits_and_the_way_back_waits_for_an_acknowledged_m
     assert!(!waiting.is_finished());
 
     primary.set_rule(&SyncRule::none(), LONG).await.expect("degrade");
-    tokio::time::timeout(LONG, waiting).await.expect("released").expect("task").expect("committed");
+    tokio::time::timeout(LONG, waiting).await.in_time("released").expect("task").expect("committed");
 
     cluster.follow(1, 0, true).await.expect("follow");
     primary.set_rule(&cluster.rule(0), LONG).await.expect("rule");

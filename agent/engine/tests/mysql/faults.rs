@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use regent_core::MemberId;
 use regent_engine::{Config, Engine as _, Fault, Mysql, Secret};
+use regent_testkit::assert_in_time;
 
 use super::support::cluster::Cluster;
 use super::support::wait::{LONG, until};
@@ -40,7 +41,7 @@ async fn faults_are_told_apart() {
     let limit = Duration::from_millis(300);
     assert_eq!(member.engine.status(limit).await.expect_err("a stopped server").fault, Fault::Timeout);
     assert_eq!(member.engine.probe_connect(limit).await.expect_err("a stopped server").fault, Fault::Timeout);
-    assert!(begun.elapsed() < 10 * SECOND, "the deadline was not kept: {:?}", begun.elapsed());
+    assert_in_time!(begun.elapsed() < 10 * SECOND, "the deadline was not kept: {:?}", begun.elapsed());
     member.host.go_on();
     member.engine.status(LONG).await.expect("it goes on");
     member.host.kill9();

@@ -9,6 +9,7 @@ use regent_core::{EngineKind, MemberId, Position};
 use regent_engine::config::Application;
 use regent_engine::{Config, Donor, Engine, Fault, Held, Host as _, Postgres, Secret, SyncRule, Upstream};
 use regent_supervisor::protocol::{Ask, Done, StopMode};
+use regent_testkit::assert_in_time;
 use rustix::process::{Pid, Signal, kill_process};
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
 use sqlx::{ConnectOptions as _, Row as _};
@@ -133,7 +134,7 @@ impl Member {
         // One that was writing ends with its write only, and holds the shared memory until then.
         let begun = Instant::now();
         while pids.iter().any(|pid| is_alive(*pid)) {
-            assert!(begun.elapsed() < LONG, "a process of the server does not end");
+            assert_in_time!(begun.elapsed() < LONG, "a process of the server does not end");
             std::thread::sleep(Duration::from_millis(2));
         }
     }

@@ -2,6 +2,7 @@
 
 use regent_core::{EngineKind, MemberId};
 use regent_engine::{Engine as _, Fault, Postgres, Secret, SyncRule};
+use regent_testkit::InTime as _;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions as _, Row as _};
 
@@ -62,7 +63,8 @@ async fn a_superusers_password_is_enough_and_the_locale_is_the_users() {
     engine.promote(&SyncRule::none(), LONG).await.expect("promote");
     let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(ports.server(0)).ssl_mode(PgSslMode::Disable);
     let options = options.username("postgres").password("root4").database("shop");
-    let mut client = tokio::time::timeout(LONG, options.connect()).await.expect("in time").expect("connect as the superuser");
+    let mut client =
+        tokio::time::timeout(LONG, options.connect()).await.in_time("the connection").expect("connect as the superuser");
     let sql = "SELECT pg_get_userbyid(datdba)::text, datcollate::text FROM pg_database WHERE datname = 'shop'";
     let row = sqlx::query(sql).fetch_one(&mut client).await.expect("the database");
     assert_eq!((row.get::<String, _>(0), row.get::<String, _>(1)), ("postgres".to_owned(), "C".to_owned()));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use regent_engine::{Engine as _, Fault, SyncRule};
+use regent_testkit::InTime as _;
 
 use super::cluster::superuser;
 use super::support::wait::LONG;
@@ -49,7 +50,7 @@ async fn a_time_out_ends_the_wait_of_a_commit_inside_a_procedure_and_of_no_other
     let waiting = tokio::time::timeout(WAITS * 2, sqlx::raw_sql("INSERT INTO t VALUES (2)").execute(&mut plain)).await;
     assert!(waiting.is_err(), "a usual commit waits beyond the time-out: {waiting:?}");
     let called = tokio::time::timeout(LONG, sqlx::raw_sql("CALL p()").execute(&mut caller)).await;
-    called.expect("the wait has ended").expect("it is told as done, though no replica has it");
+    called.in_time("the wait has ended").expect("it is told as done, though no replica has it");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

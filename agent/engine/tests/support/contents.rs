@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use regent_core::verify::{Ask, Pass, Piece, Place, Seen, Table, Told};
 use regent_engine::{Contents, Fault};
+use regent_testkit::assert_in_time;
 
 use super::wait::LONG;
 
@@ -13,7 +14,7 @@ pub(crate) async fn compare(primary: &dyn Contents, replica: &dyn Contents) -> (
     let mut pass = Pass::new(Place::default(), 50.0, 7);
     let mut found = Vec::new();
     loop {
-        assert!(begun.elapsed() < LONG * 2, "no end: {:?}, {}", pass.place(), pass.waits());
+        assert_in_time!(begun.elapsed() < LONG * 2, "no end: {:?}, {}", pass.place(), pass.waits());
         let told = match pass.next(begun.elapsed()) {
             Ask::Done => return (found, pass.place().clone()),
             Ask::Pause(time) => {
@@ -32,7 +33,7 @@ pub(crate) async fn compare(primary: &dyn Contents, replica: &dyn Contents) -> (
             }
             Ask::Own { piece, reach } => {
                 while !replica.has_applied(&reach, LONG).await.expect("a position") {
-                    assert!(begun.elapsed() < LONG * 2, "{reach} is never applied");
+                    assert_in_time!(begun.elapsed() < LONG * 2, "{reach} is never applied");
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
                 look(replica, &piece).await

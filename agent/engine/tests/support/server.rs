@@ -34,8 +34,9 @@ impl TestHost {
         loop {
             match engine.status(Duration::from_secs(2)).await {
                 Ok(_) => return,
-                Err(error) if begun.elapsed() > 2 * wait::LONG || self.pid().is_none() => {
-                    panic!("{} does not answer: {error}\n{}", self.name, self.log_tail())
+                Err(error) if self.pid().is_none() => panic!("{} has exited: {error}\n{}", self.name, self.log_tail()),
+                Err(error) if begun.elapsed() > 2 * wait::LONG => {
+                    regent_testkit::timed_out(format!("{} does not answer: {error}\n{}", self.name, self.log_tail()))
                 }
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }

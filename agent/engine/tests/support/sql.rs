@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use regent_engine::Config;
+use regent_testkit::InTime as _;
 use sqlx::mysql::{MySqlConnectOptions, MySqlConnection, MySqlSslMode};
 use sqlx::{AssertSqlSafe, ConnectOptions, Row};
 use tokio::task::JoinHandle;
@@ -39,7 +40,7 @@ impl Writers {
     pub(crate) async fn ended(self) -> Vec<u64> {
         let mut acknowledged = Vec::new();
         for task in self.tasks {
-            acknowledged.extend(tokio::time::timeout(LONG, task).await.expect("a writer ends").expect("a writer"));
+            acknowledged.extend(tokio::time::timeout(LONG, task).await.in_time("a writer ends").expect("a writer"));
         }
         acknowledged
     }
@@ -69,7 +70,7 @@ pub(crate) async fn connect(
     let port = if client_port { config.port } else { config.admin_port };
     let options = MySqlConnectOptions::new().host("127.0.0.1").port(port).username(user).password(password);
     let options = options.ssl_mode(ssl).database("app_db").disable_statement_logging();
-    let mut client = tokio::time::timeout(LONG, options.connect()).await.expect("a connection in time")?;
+    let mut client = tokio::time::timeout(LONG, options.connect()).await.in_time("a connection")?;
     // The server's settings may be anybody's.
     run(&mut client, "SET SESSION autocommit = 1, completion_type = 0; SET SESSION TRANSACTION READ WRITE").await?;
     Ok(client)
@@ -82,7 +83,7 @@ pub(crate) async fn run(client: &mut MySqlConnection, sql: &str) -> Result<(), s
 /// [`run`] with a limit of its own.
 pub(crate) async fn run_within(limit: Duration, client: &mut MySqlConnection, sql: &str) -> Result<(), sqlx::Error> {
     let answer = tokio::time::timeout(limit, sqlx::raw_sql(AssertSqlSafe(sql)).execute(client)).await;
-    answer.unwrap_or_else(|_| panic!("no answer within {limit:?}: {sql}")).map(|_| ())
+    answer.in_time(sql).map(|_| ())
 }
 
 pub(crate) async fn insert(client: &mut MySqlConnection, id: u64) -> Result<(), sqlx::Error> {
@@ -91,7 +92,7 @@ pub(crate) async fn insert(client: &mut MySqlConnection, id: u64) -> Result<(), 
 
 pub(crate) async fn number(client: &mut MySqlConnection, sql: &str) -> i64 {
     let row = tokio::time::timeout(LONG, sqlx::raw_sql(AssertSqlSafe(sql)).fetch_one(client)).await;
-    let row = row.unwrap_or_else(|_| panic!("no answer within {LONG:?}: {sql}")).expect("a row");
+    let row = row.in_time(sql).expect("a row");
     row.try_get_unchecked::<String, _>(0).expect("a number").parse().expect("a number")
 }
 

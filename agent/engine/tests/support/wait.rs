@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use regent_testkit::assert_in_time;
+
 /// Limit of everything that must happen, generous: a machine that runs tests may be slow and busy.
 pub(crate) const LONG: Duration = Duration::from_secs(30);
 
@@ -19,7 +21,7 @@ pub(crate) async fn until_within<T>(limit: Duration, what: &str, mut look: impl 
     loop {
         match look().await {
             Ok(found) => return found,
-            Err(seen) => assert!(begun.elapsed() < limit, "{what}: not within {limit:?}: {seen}"),
+            Err(seen) => assert_in_time!(begun.elapsed() < limit, "{what}: not within {limit:?}: {seen}"),
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use prometheus::Registry;
 use regent_core::{Clocks, Epoch};
 use regent_kube::{Access, Happening, KubeMetrics, Pod, Published, Publisher, PublisherOptions, Recorder, Repoint, Standing};
+use regent_testkit::InTime as _;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
@@ -68,7 +69,7 @@ impl Agent {
     pub(crate) async fn published(&self, epoch: u64) -> Published {
         let mut published = self.publisher.published();
         let wanted = |now: &Option<Published>| now.is_some_and(|now| now.epoch == Epoch(epoch));
-        let seen = tokio::time::timeout(super::LIMIT, published.wait_for(wanted)).await.expect("published in time");
+        let seen = tokio::time::timeout(super::LIMIT, published.wait_for(wanted)).await.in_time("published");
         seen.expect("the publisher runs").expect("an epoch")
     }
 

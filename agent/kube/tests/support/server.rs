@@ -15,6 +15,7 @@ use std::time::Duration;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use regent_kube::access::Source;
 use regent_kube::{Access, ApiError};
+use regent_testkit::assert_in_time;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -57,7 +58,7 @@ pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut look
         if let Some(found) = look().await {
             return found;
         }
-        assert!(Instant::now() < end, "not within {LIMIT:?}: {what}");
+        assert_in_time!(Instant::now() < end, "not within {LIMIT:?}: {what}");
         sleep(Duration::from_millis(20)).await;
     }
 }

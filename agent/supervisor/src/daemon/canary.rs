@@ -107,7 +107,7 @@ mod tests {
         let ((keep, stays), (go, waits)) = (std::sync::mpsc::channel(), std::sync::mpsc::channel());
         let (staying, leaving) = (sleeper(stays), sleeper(waits));
         let Some(canary) = Canary::on(told.recv().unwrap(), told.recv().unwrap()) else {
-            eprintln!("skipped: this kernel cannot watch a thread (Linux 6.9 can)");
+            regent_testkit::skip("this kernel cannot watch a thread (Linux 6.9 can)");
             return;
         };
         assert!(!canary.is_dead());

@@ -11,6 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use regent_supervisor::protocol::{Ask, Done, Event, Exited, Hello, PROTOCOL_VERSION, Request, Start};
+use regent_testkit::assert_in_time;
 
 /// Longest wait for anything.
 pub const PATIENCE: Duration = Duration::from_secs(120);
@@ -150,7 +151,7 @@ pub fn processes_with(mark: &str) -> Vec<String> {
 pub fn wait_for(what: &str, mut is_true: impl FnMut() -> bool) {
     let until = Instant::now() + PATIENCE;
     while !is_true() {
-        assert!(Instant::now() < until, "waited in vain for {what}");
+        assert_in_time!(Instant::now() < until, "waited in vain for {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::{WHOLE, Way, change, copied, follow, regentctl, routers, same_rows, words, write};
 use crate::cluster::Cluster;
+use crate::ensure_in_time;
 use crate::restore::archives::{Archives, Place};
 
 /// Between two questions whether there is a backup.
@@ -22,7 +23,7 @@ pub(super) async fn restore(one: &Cluster, two: &Cluster, say: &impl Fn(&str)) -
         if plan.contains("MiB, tried out") {
             break;
         }
-        ensure!(Instant::now() < until, "the site that serves has no backup that was tried out: {plan}");
+        ensure_in_time!(Instant::now() < until, "the site that serves has no backup that was tried out: {plan}");
         sleep(AGAIN).await;
     }
     say("the site that serves has a backup");

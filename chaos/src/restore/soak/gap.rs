@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use super::{Mood, STORED, Soak, regent};
 use crate::capture::admin;
+use crate::ensure_in_time;
 use crate::restore::archives::Archives;
 use crate::workload::{Session, Targets};
 
@@ -60,7 +61,7 @@ impl Soak<'_> {
             if good {
                 return Ok(at);
             }
-            ensure!(Instant::now() < until, "there is no new backup after {} s: {said}", STORED.as_secs());
+            ensure_in_time!(Instant::now() < until, "there is no new backup after {} s: {said}", STORED.as_secs());
         }
     }
 
