@@ -1,12 +1,12 @@
 //! Seeds, changed here and there: a second for each target, and sixty for the one whose turn it is by `SEED`; or `REGENT_FUZZ_SECONDS`
-//! for each.
+//! for each. `SEED` (default 0) also determines the inputs, so a failure can be repeated.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
-use proptest::test_runner::{Config, TestRunner};
+use proptest::test_runner::{Config, RngSeed, TestRunner};
 use regent_fuzz::TARGETS;
 
 /// A change; places are shares of the whole, in 65536ths.
@@ -76,6 +76,7 @@ static SAID: Mutex<String> = Mutex::new(String::new());
 fn nothing_that_reads_what_others_wrote_can_be_upset() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let (each, turn) = (number("REGENT_FUZZ_SECONDS"), number("SEED").map(|seed| seed % TARGETS.len() as u64));
+    let seed = number("SEED").unwrap_or_default();
     let mut found = Vec::new();
     let hook = take_hook();
     set_hook(Box::new(|panic| *SAID.lock().unwrap_or_else(PoisonError::into_inner) = panic.to_string()));
@@ -87,7 +88,9 @@ fn nothing_that_reads_what_others_wrote_can_be_upset() {
         let begun = Instant::now();
         let mut tried = 0;
         while begun.elapsed() < Duration::from_secs(seconds) {
-            let mut runner = TestRunner::new(Config { cases: 64, failure_persistence: None, ..Config::default() });
+            // Each batch has a seed of its own, or it would repeat the previous one.
+            let rng_seed = RngSeed::Fixed(seed.rotate_left(32) ^ tried);
+            let mut runner = TestRunner::new(Config { cases: 64, rng_seed, failure_persistence: None, ..Config::default() });
             let result = runner.run(&inputs, |input| {
                 let ended = catch_unwind(AssertUnwindSafe(|| (target.run)(&input)));
                 let said = || SAID.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -102,5 +105,5 @@ fn nothing_that_reads_what_others_wrote_can_be_upset() {
         println!("{}: {tried} inputs", target.name);
     }
     set_hook(hook);
-    assert!(found.is_empty(), "{}", found.join("\n\n"));
+    assert!(found.is_empty(), "SEED={seed}: {}", found.join("\n\n"));
 }
