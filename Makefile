@@ -19,8 +19,10 @@ FROM    ?= dd0d4de
 SERVERS ?=
 ARCH    ?=
 WITHOUT ?=
+NAME    ?=
 
 CHAOS := target/release/regent-chaos
+SHELLCHECKED := .ci/run .ci/seed $(addprefix chaos/,harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
@@ -105,7 +107,7 @@ cdc-debezium-demo: build ## the same with Debezium's engine as the reader (ENGIN
 
 fuzz: MINUTES = 60
 fuzz: ## give everything that reads foreign bytes what nobody would write, for MINUTES=60 (no servers, one processor)
-	@REGENT_FUZZ_SECONDS=$$(( $(MINUTES) * 60 / $$(grep -c '^    Target {' chaos/fuzz/src/lib.rs) )) cargo test --workspace --locked --test mutated -- --nocapture
+	@SEED=$(or $(SEED),$$RANDOM) REGENT_FUZZ_SECONDS=$$(( $(MINUTES) * 60 / $$(grep -c '^    Target {' chaos/fuzz/src/lib.rs) )) cargo test --workspace --locked --test mutated -- --nocapture
 
 versions: build ## play every fault on every version of the servers of ENGINES that can be had here, and print a table (five minutes a version)
 	@chaos/versions.sh $(ENGINES)
@@ -166,7 +168,7 @@ kube-upgrade: ## a Database of PostgreSQL 17 comes to 18 under a writer, is take
 kube-snapshots: ## snapshots of volumes of ENGINE on a real Kubernetes: a new database from one in 30 s, under writes and kills (root)
 	@chaos/kube/test-snapshots.sh --engine $(ENGINE) $(ARGS)
 
-kube-keys: build ## passwords and CA of a cluster of ENGINE in pods are changed while it serves (root; ten minutes)
+kube-keys: ## passwords and CA of a cluster of ENGINE in pods are changed while it serves (root; ten minutes)
 	@chaos/kube/rotate.sh --engine $(ENGINE) $(ARGS)
 
 red: prepare ## show that tests of what nobody may do fail on the version FROM, and why (root; half an hour)
@@ -181,11 +183,25 @@ archive-s3: ## store the log of real servers in a real S3 server (SeaweedFS), th
 image: ## build the image of Regent for ARCH, without a container builder, and print the archive's path
 	@chaos/kube/image.sh $(if $(ARCH),--arch $(ARCH)) $(ARGS)
 
+.PHONY: scenario scenarios plan
+# ENGINE has a default for the demos. A scenario runs on all of its engines unless ENGINE is given.
+CHOSEN_ENGINES = $(addprefix --engine=,$(if $(filter file,$(origin ENGINE)),$(ENGINES),$(ENGINE)))
+
+scenario: prepare ## run the scenario NAME (site) or one variant (site/loss), on ENGINE or on all of its engines
+	@chaos/scenario.sh $(or $(NAME),$(error set NAME; `make scenarios` lists the names)) $(CHOSEN_ENGINES) -- $(ARGS)
+
+scenarios: ## list every scenario with its engines, cost and needs
+	@chaos/scenario.sh --list $(NAME) $(CHOSEN_ENGINES)
+
+plan: ## list the scenarios that CI runs for SEED, or for the last commit
+	@export SEED=$(or $(SEED),$$(.ci/seed)); echo "seed $$SEED"; chaos/scenario.sh --planned --list
+
 test: export FAULTS ?= kill-server,delete-pod
 test: $(filter-out $(WITHOUT),check test-unit test-faults test-scenes test-kube test-charts test-nodes) ## everything that must pass before a change is merged (an hour and more; WITHOUT=test-nodes leaves that part out)
 
 check: prepare ## format, lints, dependencies
 	$(call step,format,cargo fmt --all --check)
+	$(call step,shell scripts,shellcheck --external-sources $(SHELLCHECKED))
 	$(call step,lints,cargo clippy --quiet --workspace --all-targets --locked -- -D warnings)
 	$(call step,dependencies,chaos/deny.sh)
 
@@ -197,19 +213,12 @@ test-live: test-faults test-scenes ## the next two
 
 # The suites take turns with the versions of the servers, by SEED, or by the day; REGENT_VERSIONS names them.
 test-faults: prepare rootfs ## every fault of the catalogue on real servers of ENGINES
-	$(call step,live tests,. chaos/rootfs/drawn.sh; cargo test --locked --workspace $(ENGINES:%=--test live_%) -- --nocapture)
+	$(call step,live tests,. chaos/rootfs/drawn.sh; chaos/test.sh $(ENGINES:%=--test live_%) -- --nocapture)
 
 test-scenes: prepare rootfs ## demo, bad days, members that come and go (on the engines of MEMBERS), keys, upgrade, data, backups, on real servers
-	$(call step,demo,REGENT_LIVE_ENGINES='$(MEMBERS)' chaos/test.sh --test live_demo -- --nocapture)
-	$(call step,bad days,REGENT_LIVE_ENGINES='$(BAD_DAYS)' chaos/test.sh --test live_bad_days -- --nocapture)
-	$(call step,members,REGENT_LIVE_ENGINES='$(MEMBERS)' chaos/test.sh --test live_members -- --nocapture)
-	$(call step,keys,REGENT_LIVE_ENGINES="postgres $$([ $$(( $${REGENT_LIVE_SEED:-0} % 2 )) = 0 ] && echo mysql || echo mariadb)" chaos/test.sh --test live_keys -- --nocapture)
-	$(call step,upgrade,chaos/test.sh --test live_upgrade -- --nocapture)
-	$(call step,$(DATA),chaos/test.sh $(DATA:%=--test live_%) -- --nocapture)
-	$(call step,the log of backups,REGENT_LIVE_ENGINES='$(MEMBERS)' chaos/test.sh --test live_archive -- --nocapture)
-	$(call step,restore,chaos/test.sh --test live_restore -- --nocapture)
-	$(call step,a flood of connections,REGENT_LIVE_ENGINES='$(MEMBERS)' chaos/test.sh --test live_doors -- --nocapture)
-	$(call step,what others are told,REGENT_LIVE_ENGINES='$(MEMBERS)' chaos/test.sh --test live_watched -- --nocapture)
+	@chaos/scenario.sh $(MEMBERS:%=--engine=%) demo members archive connection-flood monitoring
+	@$(foreach engine,$(BAD_DAYS),chaos/scenario.sh --draw --engine=$(engine) bad-days;)
+	@chaos/scenario.sh --draw $(addprefix --engine=,$(or $(REGENT_LIVE_ENGINES),$(ENGINES))) key-rotation peers upgrade $(subst _,-,$(DATA)) restore restore-soak
 
 test-versions: prepare ## the tests of single engines on every version of the servers of ENGINES that can be had here (some ten minutes a version)
 	$(call step,engines in all versions,chaos/rootfs/versions.sh --list | while read -r engine version; do case ' $(ENGINES) ' in (*" $$engine "*) echo "$$engine $$version"; REGENT_VERSIONS=$$engine=$$version cargo test --workspace --locked --test $$engine </dev/null;; esac; done)
@@ -234,7 +243,8 @@ test-charts: prepare ## lint, snapshots, alerts, and the charts on a real API se
 	$(call step,charts on an API server,charts/tests/cluster.sh)
 
 test-nodes: prepare ## every fault (FAULTS=…) once on a real Kubernetes of three nodes; the engines take turns by SEED, or by the day
-	$(call step,Kubernetes nodes,chaos/kube/test-nodes.sh $(ARGS))
+	@FAULTS=$${FAULTS:-all} chaos/scenario.sh --draw kube-faults -- $(ARGS)
+	@chaos/scenario.sh --draw kube-install
 
 build: ## build the programs for demo, soak, up and bench
 	@chaos/prepare.sh chaos/packages-build.txt

@@ -9,7 +9,8 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd) repo=$(cd "$(dirname "$0")/.." && pwd)
 say() { printf '%s\n' "units: $*" >&2; }
-programs=$repo/target/debug
+. "$here/verdict.sh"
+programs=${CARGO_TARGET_DIR:-$repo/target}/debug
 [ "${1:-}" != --programs ] || { programs=$(cd "$2" && pwd); shift 2; }
 
 if [ "${1:-}" != --inside ]; then
@@ -39,7 +40,7 @@ if [ "${1:-}" != --inside ]; then
   trap tidy EXIT
   mkdir "$group"
   unshare --mount --pid --fork --kill-child --mount-proc --net --uts "$0" --programs "$programs" --inside "$root" "$work" "$group" ||
-    { touch "$work/failed"; exit 1; }
+    { status=$?; touch "$work/failed"; exit "$status"; }
   exit
 fi
 
@@ -49,18 +50,14 @@ address() { printf '10.0.0.%s' "$1"; }
 # `on 1 COMMAND…` runs it on the first machine.
 on() { local machine=$1; shift; nsenter --target "$(cat "$work/m$machine/pid")" --all --root --wd -- env PATH=/usr/sbin:/usr/bin "$@"; }
 step() { say "$(printf '%3d s  %s' $((SECONDS - began)) "$*")"; }
-fail() {
-  say "FAILED: $*"
+look() {
   for machine in 1 2 3; do
     [ ! -e "$work/m$machine/pid" ] || on $machine journalctl --no-pager -n 25 -u regent-agent -u regent-supervisor >&2 || true
   done
-  exit 1
 }
+fail() { look; failed "$*"; }
 # until SECONDS WHAT COMMAND…
-until_true() {
-  local deadline=$((SECONDS + $1)) what=$2; shift 2
-  until "$@" 2>/dev/null; do [ $SECONDS -lt $deadline ] || fail "not in time: $what"; sleep 0.2; done
-}
+until_true() { wait_for "$work/waited" "$@"; }
 answers() { [ "$(curl -s -m 2 -o /dev/null -w '%{http_code}' "http://$(address "$1"):8008/$2")" = 200 ]; }
 primary() { local machine; for machine in "$@"; do if answers "$machine" primary; then echo "$machine"; return; fi; done; return 1; }
 has_primary() { primary "$@" >/dev/null; }

@@ -16,8 +16,10 @@ while [ $# -gt 0 ]; do
     *) sed -n '2,/^set/{s/^# \{0,1\}//;/^set/d;p}' "$0" >&2; exit 2 ;;
   esac
 done
-[ "$(id -u)" = 0 ] || { echo 'SKIPPED: servers of two versions need root (mounts)'; exit 0; }
-fail() { printf 'upgrade-data: %s\n' "$*" >&2; tail -n 8 "$base"/*.log >&2 2>/dev/null || true; exit 1; }
+. "$top/chaos/verdict.sh"
+[ "$(id -u)" = 0 ] || skip 'servers of two versions need root (mounts)'
+look() { tail -n 8 "$base"/*.log >&2 2>/dev/null || true; }
+fail() { look; failed "$*"; }
 if [ -z "${REGENT_UPGRADE_BASE:-}" ]; then
   # Mounts of its own, which go with it.
   base=$(mktemp -d /tmp/regent-upgrade.XXXXXX)
@@ -78,13 +80,9 @@ stop() { kill "${pids[$1]}"; wait "${pids[$1]}" || true; }
 ctl() { "$programs/regentctl" --address 127.0.0.1:11002,127.0.0.1:12002 --token-file "$base/token" "$@"; }
 upgrade() { local member=$1; shift; "$programs/regent" upgrade --config "$base/m$member.yaml" "$@"; }
 sql() { chroot "$root" env PGPASSWORD=a-app-password PGCONNECT_TIMEOUT=5 "$new/psql" -h 127.0.0.1 -p 11003 -U app -qtAc "$1" app; }
-within() {
-  local limit=$((SECONDS + $1)) what=$2
-  shift 2
-  until "$@" >"$base/said" 2>&1; do [ "$SECONDS" -lt "$limit" ] || { tail -n 3 "$base/said" >&2; fail "$what: not after the time for it"; }; sleep 0.5; done
-}
+within() { wait_for "$base/said" "$@"; }
 both() { [ "$(ctl list -o json | jq '[.members[] | select(.why_not == "" and .server == "running")] | length')" = "${#all[@]}" ]; }
-is() { [ "$(sql "$1")" = "$2" ]; }
+is() { prints "$2" sql "$1"; }
 refused() { if "${@:2}" >"$base/said" 2>&1 || ! grep -q "$1" "$base/said"; then cat "$base/said" >&2; fail "not refused: $1"; fi; }
 began=$SECONDS
 took() { printf '%6s s  %s\n' "$((SECONDS - began))" "$1"; began=$SECONDS; }
@@ -97,11 +95,11 @@ writes() { # (in the background; it ends when the file goes)
     if sql "INSERT INTO written VALUES ($n)" >/dev/null 2>&1; then echo "$n" >>"$base/acknowledged"; fi
   done
 }
+check_after_timeout() { [ ! -e "$base/writes" ] || all_written; }
 all_written() {
-  local lost
-  sql 'SELECT n FROM written' | sort >"$base/there"
-  lost=$(sort "$base/acknowledged" | comm -23 - "$base/there" | wc -l)
-  [ "$lost" = 0 ] || fail "$lost acknowledged rows are gone"
+  # After a timeout the writer is still running.
+  cp "$base/acknowledged" "$base/acknowledged.copy"
+  check_acknowledged "$base/acknowledged.copy" sql 'SELECT n FROM written'
   printf '          %s rows acknowledged, none lost\n' "$(wc -l <"$base/acknowledged")"
 }
 

@@ -101,7 +101,7 @@ impl Figures {
         }
         let note = if self.floor_missing.is_empty() { String::new() } else { format!("No floor: {}\n", self.floor_missing) };
         let peer = self.peer.as_ref().map(PeerFigures::lines).unwrap_or_default();
-        format!("{gaps}\n{phases}\n{cost}\n{note}{peer}{}\n{}", self.report.conditions.line(), self.report.verdict())
+        format!("{gaps}\n{phases}\n{cost}\n{note}{peer}{}\n{}", self.report.conditions.line(), self.report.summary())
     }
 }
 

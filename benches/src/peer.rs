@@ -101,7 +101,7 @@ impl PeerFigures {
         }
         let Self { name, version, settings, route, missing, report, .. } = self;
         let missing = if missing.is_empty() { String::new() } else { format!("{name}: not all could be measured: {missing}\n") };
-        format!("{missing}{name}: {version}; {settings}; {route}\n{name}: {}\n", report.verdict())
+        format!("{missing}{name}: {version}; {settings}; {route}\n{name}: {}\n", report.summary())
     }
 
     fn cost(&mut self, footprint: Vec<Footprint>) {

@@ -20,7 +20,7 @@ pub(crate) async fn run(options: &Options) -> Result<Figures> {
     if !options.floor_only && !options.peer_only {
         // What was measured until then is not to be lost; that not all was, is a failure.
         if let Err(error) = clusters(options, &mut figures).await {
-            figures.report.stuck += 1;
+            figures.report.count_error(&error);
             eprintln!("regent-bench: {error:#}");
         }
     }

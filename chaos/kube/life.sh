@@ -4,6 +4,8 @@
 # Options: [--engine mysql|mariadb|postgres] [--programs DIR] [--keep]. Without --engine they take turns by SEED, or by the day. With --keep
 # the cluster of Kubernetes stays (chaos/kube/down.sh --name NAME). --programs: where Regent's programs are, if they are built.
 
+. "$(dirname "${BASH_SOURCE[0]}")/../verdict.sh"
+
 # begin_life NAME ARGUMENT…: reads the options, and sets engine, name, top and the ways of layout.sh.
 begin_life() {
   local engines=(mysql mariadb postgres) turn=${SEED:-$((10#$(date +%j)))}
@@ -21,7 +23,7 @@ begin_life() {
   . "$(dirname "${BASH_SOURCE[0]}")/layout.sh"
   . "$(dirname "${BASH_SOURCE[0]}")/process.sh"
   top=$(cd "$here/../.." && pwd)
-  [ "$(id -u)" = 0 ] || { echo 'SKIPPED: nodes need root (namespaces, mounts, cgroups)'; exit 0; }
+  [ "$(id -u)" = 0 ] || skip 'nodes need root (namespaces, mounts, cgroups)'
   case $engine in mysql|mariadb|postgres) ;; *) fail "there is no engine '$engine': say mysql, mariadb or postgres" ;; esac
   began=$SECONDS
 }
@@ -29,14 +31,7 @@ begin_life() {
 took() { printf '%6s s  %s\n' "$((SECONDS - began))" "$1"; began=$SECONDS; }
 
 # within SECONDS WORDS COMMAND…: repeats it until it succeeds; shows by `look`, which each script has, what there is instead.
-within() {
-  local limit=$((SECONDS + $1)) what=$2
-  shift 2
-  while ! "$@" >"$state/log/$name.said" 2>&1; do
-    if [ "$SECONDS" -ge "$limit" ]; then tail -n 5 "$state/log/$name.said" >&2; look; fail "$what: not after the time for it"; fi
-    sleep 1
-  done
-}
+within() { wait_for "$state/log/$name.said" "$@"; }
 
 # as NAMESPACE NAME USER PASSWORD STATEMENT: through the router of a pod that runs.
 as() {

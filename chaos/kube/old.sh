@@ -43,7 +43,7 @@ look() {
     for pod in $(inside get pods -o name); do
       echo "== $pod"; inside logs "$pod" --all-containers --prefix --tail=25 --ignore-errors=true | cut -c1-400; done; } >&2 || true
 }
-rows() { [ "$(as_app "$1" "$2" 'SELECT count(*) FROM orders')" = "$3" ]; }
+rows() { prints "$3" as_app "$1" "$2" 'SELECT count(*) FROM orders'; }
 template() { inside patch statefulset "$1" --type merge -p "{\"spec\":{\"template\":{\"metadata\":$2}}}" >/dev/null; }
 
 # manifest NAME FIRST LABELS ANNOTATIONS

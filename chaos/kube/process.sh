@@ -2,6 +2,8 @@
 # Each process has a file with its PID and the instant that it started, so that a PID that was given to another is never ended.
 # shellcheck shell=bash disable=SC2154
 
+. "$(dirname "${BASH_SOURCE[0]}")/../verdict.sh"
+
 mark=REGENT_KUBE_STATE # in the environment of every process of a cluster: finds those whose file was never written
 
 # The start of a process in ticks since boot; empty if there is none, or only its entry is left that nobody has collected.
@@ -59,7 +61,7 @@ await() {
     fi
     if [ "$SECONDS" -ge "$deadline" ]; then
       log_tail "$log"
-      fail "waited ${limit} s for $what; see $state/log"
+      timed_out "waited ${limit} s for $what; see $state/log"
     fi
     sleep 0.1
   done

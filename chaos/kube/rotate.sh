@@ -18,6 +18,8 @@ done
 name=${name:-keys}
 . "$(dirname "$0")/layout.sh"
 . "$(dirname "$0")/process.sh"
+. "$here/debug-image.sh"
+[ -n "${REGENT_IMAGE_ARCHIVE:-}" ] || use_debug_image "$here/../.."
 [ -n "$keep" ] || trap '"$here/down.sh" --name "$name"' EXIT
 "$here/demo.sh" --engine "$engine" --name "$name" --keep --rounds 1 --faults kill-server
 load_settings

@@ -27,7 +27,7 @@ database() {
 password() { kubectl -n days get secret shop-owner -o jsonpath='{.data.password}' | base64 -d; }
 gone() { [ -z "$(kubectl -n days get pods -l "regent.dev/cluster=$1" -o name)" ]; }
 is_one_too_many() { { database more '{}' --dry-run=server 2>&1 || true; } | grep 'exceeded quota: one'; }
-rows() { [ "$(as days shop app_owner "$(password)" 'SELECT count(*) FROM goods')" = "$1" ]; }
+rows() { prints "$1" as days shop app_owner "$(password)" 'SELECT count(*) FROM goods'; }
 
 play() {
   local version

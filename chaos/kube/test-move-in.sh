@@ -8,7 +8,7 @@
 # Every row must be there after each step. The options are explained in life.sh.
 set -euo pipefail
 . "$(dirname "$0")/life.sh"
-begin_life move-in "$@"
+begin_life movein "$@"
 space=move
 . "$here/old.sh"
 

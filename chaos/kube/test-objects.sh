@@ -23,7 +23,7 @@ sql() {
   told=$(ask GET "/$1/$2/connection?account=${4:-application}")
   as "$1" "$2" "$(jq -r .user <<<"$told")" "$(jq -r .password <<<"$told")" "$3"
 }
-rows() { [ "$(sql "$1" "$2" 'SELECT count(*) FROM orders')" = "$3" ]; }
+rows() { prints "$3" sql "$1" "$2" 'SELECT count(*) FROM orders'; }
 is() { [ "$(ask GET "$1" | jq -r "$2")" = true ]; }
 look() {
   { kubectl get databases,backups -A; kubectl get pods -A -o wide; kubectl get events -A --sort-by=.lastTimestamp | tail -n 15

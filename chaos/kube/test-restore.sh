@@ -30,7 +30,7 @@ look() {
     for pod in $(inside get pods -o name); do
       echo "== $pod"; inside logs "$pod" --all-containers --prefix --tail=25 --ignore-errors=true | cut -c1-400; done; } >&2 || true
 }
-rows() { [ "$(sql 'SELECT count(*) FROM orders')" = "$1" ]; }
+rows() { prints "$1" sql 'SELECT count(*) FROM orders'; }
 members() { [ "$(ctl list -o json | jq '[.members[] | select(.role == "primary" or (.role == "replica" and .why_not == ""))] | length')" = 3 ]; }
 dropped() { ! sql 'SELECT count(*) FROM orders' && sql 'SELECT 1'; }
 restarted() {

@@ -53,7 +53,7 @@ database() {
 }
 # whole NAMESPACE NAME LEAST MOST: a database that has each order from the first to one between these, and can tell its definitions.
 whole() {
-  [ "$(sql "$1" "$2" "SELECT CASE WHEN count(*) = max(id) AND max(id) BETWEEN $3 AND $4 THEN 'whole' ELSE concat(count(*), ' up to ', max(id)) END FROM orders")" = whole ] &&
+  prints whole sql "$1" "$2" "SELECT CASE WHEN count(*) = max(id) AND max(id) BETWEEN $3 AND $4 THEN 'whole' ELSE concat(count(*), ' up to ', max(id)) END FROM orders" &&
     sql "$1" "$2" 'SELECT count(*) FROM information_schema.routines' >/dev/null
 }
 # swift SECONDS WORDS COMMAND…: tells how long it took beside this aim. A busy machine may take four times as long.
@@ -70,7 +70,7 @@ begins() {
     sleep 0.1
   done
   look
-  fail "pod $1 does not begin"
+  timed_out "pod $1 does not begin"
 }
 
 play() {

@@ -67,8 +67,8 @@ take_slot() {
 take_slot
 mkdir -p "$state/log" "$state/run"
 printf '%s=%q\n' level "$level" nodes "$nodes" slot "$slot" bin "$bin" volumes "$volumes" apiserver "$apiserver" >"$state/settings"
-failed() { [ "$1" = 0 ] || say "not up; logs: $state/log; clean up with: chaos/kube/down.sh --name $name"; }
-trap 'failed $?' EXIT
+explain_exit() { [ "$1" = 0 ] || say "not up; logs: $state/log; clean up with: chaos/kube/down.sh --name $name"; }
+trap 'explain_exit $?' EXIT
 
 images=''
 if [ "$level" = nodes ]; then

@@ -56,10 +56,15 @@ gap() {
 
 # end_writes COMMAND…: each acknowledged row must be among those that the command prints.
 end_writes() {
-  local lost
   rm "$goes_on"
   wait "${helpers[@]}"
-  lost=$("$@" | sort | comm -13 - <(cut -d' ' -f1 "$heard" | sort) | wc -l)
-  [ "$lost" = 0 ] || fail "$lost acknowledged rows are gone"
+  check_acknowledged "$heard" "$@"
   took "$(wc -l <"$heard") rows acknowledged, none lost"
+}
+
+# Called by timed_out. The writer may hang, so this compares a copy of its record instead of waiting for it.
+check_after_timeout() {
+  [ -e "${goes_on:-}" ] && [ -s "$heard" ] || return 0
+  cp "$heard" "$heard.copy"
+  check_acknowledged "$heard.copy" sql 'SELECT n FROM written'
 }

@@ -8,6 +8,7 @@
 mod aside;
 mod family;
 mod interrupted;
+mod ledger;
 mod logical;
 pub mod move_in;
 mod old;
@@ -26,6 +27,7 @@ use regent_core::{EngineKind, MemberId};
 use crate::cluster::Cluster;
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
+use crate::verdict::Verdict;
 use crate::workload::{Targets, prepare_table};
 use move_in::{Writers, every_row};
 use old::OldServer;
@@ -57,11 +59,11 @@ pub struct Options {
     pub way_back: bool,
 }
 
-/// Runs it; returns the exit status.
+/// Runs the scenario.
 ///
 /// # Errors
 /// What went wrong, with the ends of the logs.
-pub async fn run(options: &Options) -> Result<u8> {
+pub async fn run(options: &Options) -> Result<Verdict> {
     let cluster = options.cluster.builder()?.idle(true).start().await.context("prepare the cluster")?;
     let played = play(&cluster, options).await;
     cluster.conclude(played).await

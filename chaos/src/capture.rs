@@ -11,6 +11,7 @@ mod debezium;
 mod progress;
 mod reader;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,8 +24,9 @@ use tokio::time::sleep;
 use crate::cluster::Cluster;
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
-use crate::record::Record;
+use crate::record::{Outcomes, Record};
 use crate::suite::change_settings;
+use crate::verdict::Verdict;
 use crate::workload::{FIRST_TABLE, Load, Session, TABLE, Targets, Workload, prepare_table};
 use reader::Reader;
 
@@ -52,11 +54,11 @@ pub struct Options {
     pub debezium: Option<PathBuf>,
 }
 
-/// Runs it; returns the exit status.
+/// Runs the scenario.
 ///
 /// # Errors
 /// What went wrong, with the ends of the logs.
-pub async fn run(options: &Options) -> Result<u8> {
+pub async fn run(options: &Options) -> Result<Verdict> {
     let can = options.debezium.is_none() || options.cluster.engine != EngineKind::Mariadb;
     ensure!(can, "--debezium reads from PostgreSQL and MySQL");
     let cluster = options.cluster.builder()?.start().await.context("start the cluster")?;
@@ -179,24 +181,39 @@ async fn prepare_reader(cluster: &Cluster, targets: &Targets, by_debezium: bool)
 /// Rows that were written before the reader began are not its business.
 async fn judge(cluster: &Cluster, targets: &Targets, record: &Record, reader: &Reader) -> Result<()> {
     let (outcomes, until) = (record.outcomes(), Instant::now() + READ);
-    loop {
-        let seen = reader.seen();
-        let first = seen.first().copied().unwrap_or_default();
-        let missing: Vec<u64> = outcomes.acked_between(first, outcomes.newest()).filter(|id| !seen.contains(id)).collect();
-        if missing.is_empty() && !seen.is_empty() {
-            break;
-        }
-        let words =
-            || format!("{} acknowledged rows were not read, {:?} …; {}", missing.len(), missing.first(), reader.last_words());
-        ensure!(Instant::now() < until, words());
+    while let Err(error) = ensure_all_read(&outcomes, &reader.seen()) {
+        ensure!(Instant::now() < until, "{error}; {}", reader.last_words());
         sleep(Duration::from_millis(200)).await;
     }
     let mut session = Session::open(targets, targets.members[0].router, SQL).await?;
     let rows = session.numbers(&format!("SELECT id FROM {TABLE}"), SQL * 3).await?;
-    let rows: std::collections::BTreeSet<u64> = rows.into_iter().collect();
+    let rows: BTreeSet<u64> = rows.into_iter().collect();
     let phantoms = reader.seen().difference(&rows).count();
     println!("         {} changes read, {phantoms} of them lost by a failover", reader.count());
     // The others send a change before a replica has it.
     ensure!(phantoms == 0 || cluster.engine() != EngineKind::Postgres, "somebody has read what a failover has lost");
     Ok(())
+}
+
+fn ensure_all_read(outcomes: &Outcomes, seen: &BTreeSet<u64>) -> Result<()> {
+    let first = *seen.first().context("no change was read")?;
+    let missing: Vec<u64> = outcomes.acked_between(first, outcomes.newest()).filter(|id| !seen.contains(id)).collect();
+    ensure!(missing.is_empty(), "{} acknowledged rows were not read, first {:?}", missing.len(), missing.first());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::Outcome;
+
+    #[test]
+    fn a_consumer_that_misses_a_change_is_caught() {
+        let mut outcomes = Outcomes::default();
+        (1..=4).for_each(|id| outcomes.set(id, Outcome::Acked));
+        assert!(ensure_all_read(&outcomes, &[2, 3, 4].into()).is_ok());
+        for seen in [[2, 4].into(), [2, 3].into(), BTreeSet::new()] {
+            assert!(ensure_all_read(&outcomes, &seen).is_err(), "{seen:?}");
+        }
+    }
 }

@@ -58,6 +58,8 @@ use cleanup::Teardown;
 use keeper::Keeper;
 use layout::Layout;
 
+use crate::verdict::{Verdict, worst};
+
 /// A running cluster. Dropping it ends everything that it started and removes its files, unless they are to be kept.
 pub struct Cluster {
     layout: Layout,
@@ -214,16 +216,16 @@ impl Cluster {
         tokio::task::spawn_blocking(move || teardown.run()).await.context("wait for the teardown")?
     }
 
-    /// Ends it after a scene, and returns the exit status; of one that failed the ends of the logs are printed before they are gone.
+    /// Ends it after a scene, and returns the verdict; of one that failed the ends of the logs are printed before they are gone.
     ///
     /// # Errors
     /// What went wrong in the scene, else what was left behind.
-    pub async fn conclude(self, played: Result<()>) -> Result<u8> {
+    pub async fn conclude(self, played: Result<()>) -> Result<Verdict> {
         if played.is_err() {
             eprintln!("{}", self.tails(40));
         }
         let ended = self.shut_down().await;
-        played.and(ended).map(|()| 0)
+        worst(played, ended).map(|()| Verdict::Passed)
     }
 
     fn agent(&self, id: MemberId) -> Result<&Keeper> {

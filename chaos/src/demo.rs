@@ -23,6 +23,7 @@ use crate::judge::Judge;
 use crate::options::ClusterOptions;
 use crate::record::Record;
 use crate::report::{Conditions, Report};
+use crate::verdict::Verdict;
 use crate::workload::{Load, Targets, Workload, prepare_table, server_version};
 
 use round::Round;
@@ -61,11 +62,11 @@ struct Demo {
     random: StdRng,
 }
 
-/// Runs it; returns the exit status: 0 only if nothing was lost, doubled or stuck.
+/// Runs the scenario. It passes only if nothing was lost, doubled or stuck.
 ///
 /// # Errors
 /// When the cluster cannot be started or asked.
-pub async fn run(options: Options) -> Result<u8> {
+pub async fn run(options: Options) -> Result<Verdict> {
     let seed = options.seed.unwrap_or_else(rand::random);
     let mut demo = Demo::start(&options, seed).await?;
     let writers = Workload::start(&demo.targets, &demo.record, Load::light())?;
@@ -77,7 +78,6 @@ pub async fn run(options: Options) -> Result<u8> {
         demo.judge.count(&mut demo.report);
         tables::progress(&demo.report, number, options.rounds);
         if stuck {
-            demo.report.stuck += 1;
             eprintln!("{}", demo.cluster.tails(30));
             break;
         }
@@ -124,6 +124,7 @@ impl Demo {
         let mut round = Round::new(&self.record);
         let result = round.play(&self.cluster, &self.record, (number, of)).await;
         if let Err(error) = result {
+            self.report.count_error(&error);
             round.fail(&error);
         }
         if let Ok(view) = self.cluster.view().await {
@@ -133,28 +134,29 @@ impl Demo {
     }
 
     /// Judges, prints the result and ends the cluster. The report is written however it went.
-    async fn finish(mut self, stopped: Result<()>, options: &Options) -> Result<u8> {
+    async fn finish(mut self, stopped: Result<()>, options: &Options) -> Result<Verdict> {
         let judged = match stopped {
             Ok(()) => self.judge().await,
             failed => failed,
         };
         if judged.is_err() {
             // Nobody knows whether something is lost: that is no success.
-            self.report.stuck += 1;
+            self.report.failed += 1;
         }
         println!("\n{}", tables::rounds(&self.report));
         println!("{}", tables::verdict(&self.report, self.record.totals().unknown));
         if !self.report.passed() {
             self.cluster.keep_files();
         }
-        let (code, report) = (self.report.exit_code(), self.report);
+        let report = self.report;
         let written = options.report.as_ref().map_or(Ok(()), |path| {
             report.write(path)?;
             println!("The report is in {}.", path.display());
             Ok(())
         });
         let ended = self.cluster.shut_down().await;
-        judged.context("judge what was written").and(written).and(ended).map(|()| code)
+        let steps = [judged.context("judge what was written"), written, ended];
+        Ok(steps.map(Verdict::of).into_iter().fold(report.verdict(), Verdict::and))
     }
 
     /// Compares every member with what the writer was told.
@@ -162,7 +164,7 @@ impl Demo {
         self.judge.count(&mut self.report);
         println!("\nThe writer has stopped. Comparing {} acknowledged writes with every member.", self.report.acknowledged);
         self.judge.find_writers(self.record.attempts()?.collect::<Result<_, _>>()?, &mut self.report);
-        let members: Vec<u64> = if self.report.stuck == 0 {
+        let members: Vec<u64> = if self.report.stuck + self.report.failed == 0 {
             self.cluster.databases().map(|member| member.id.0).collect()
         } else {
             // A stuck cluster is judged by whoever serves, if anybody does.

@@ -75,11 +75,12 @@ impl Judge {
                 eprintln!("m{}: write {id} is {what}", verified.member);
             }
             if verified.differs {
-                report.stuck += 1;
+                report.failed += 1;
                 eprintln!("m{} holds other rows than m{}", verified.member, members[0]);
             }
         }
         if report.compared == 0 {
+            report.failed += 1;
             eprintln!("Nobody serves: whether anything is lost is not known.");
             return Ok(());
         }

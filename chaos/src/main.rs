@@ -4,8 +4,9 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use regent_chaos::options::ClusterOptions;
+use regent_chaos::verdict::Verdict;
 use regent_chaos::workload::CancelledWaits;
-use regent_chaos::{adopt, background, capture, demo, kube, restore, suite, upgrade};
+use regent_chaos::{adopt, background, capture, demo, kube, restore, scenario, suite, test_runner, upgrade};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
@@ -44,6 +45,11 @@ enum Command {
     SecondSite(adopt::site::Options),
     /// Takes the primary of a StatefulSet on a Kubernetes away, in several ways, and shows what clients noticed.
     Kube(Box<kube::Options>),
+    /// Runs or lists the scenarios of chaos/scenarios.yaml.
+    Scenario(scenario::Options),
+    /// Runs one test executable for chaos/test.sh.
+    #[command(hide = true)]
+    TestRunner(test_runner::Options),
     /// Starts a cluster in the background.
     Up(ClusterOptions),
     /// Owns the background cluster.
@@ -59,23 +65,26 @@ async fn main() -> ExitCode {
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_filter(filter);
     tracing_subscriber::registry().with(lines).with(CancelledWaits).init();
     let result = match Program::parse().command {
-        Command::Demo(options) | Command::Soak(options) => demo::run(options).await.map(ExitCode::from),
-        Command::Suite(options) => suite::run(&options).await.map(|report| ExitCode::from(report.exit_code())),
-        Command::Upgrade(options) => upgrade::run(&options).await.map(ExitCode::from),
-        Command::Restore(options) => restore::run(&options).await.map(ExitCode::from),
-        Command::RestoreSoak(options) => restore::soak::run(&options).await.map(ExitCode::from),
-        Command::RestoreMeasure(options) => restore::measure::run(&options).await.map(ExitCode::from),
-        Command::Adopt(options) => adopt::run(&options).await.map(ExitCode::from),
-        Command::Capture(options) => capture::run(&options).await.map(ExitCode::from),
-        Command::MoveIn(options) => adopt::move_in::run(&options).await.map(ExitCode::from),
-        Command::SecondSite(options) => adopt::site::run(&options).await.map(ExitCode::from),
-        Command::Kube(options) => kube::run(*options).await.map(ExitCode::from),
-        Command::Up(options) => background::up(&options).await.map(|()| ExitCode::SUCCESS),
-        Command::Hold(options) => background::hold(&options).await.map(|()| ExitCode::SUCCESS),
-        Command::Down => background::down().await.map(|()| ExitCode::SUCCESS),
+        Command::Demo(options) | Command::Soak(options) => demo::run(options).await,
+        Command::Suite(options) => suite::run(&options).await.map(|report| report.verdict()),
+        Command::Upgrade(options) => upgrade::run(&options).await,
+        Command::Restore(options) => restore::run(&options).await,
+        Command::RestoreSoak(options) => restore::soak::run(&options).await,
+        Command::RestoreMeasure(options) => restore::measure::run(&options).await,
+        Command::Adopt(options) => adopt::run(&options).await,
+        Command::Capture(options) => capture::run(&options).await,
+        Command::MoveIn(options) => adopt::move_in::run(&options).await,
+        Command::SecondSite(options) => adopt::site::run(&options).await,
+        Command::Kube(options) => kube::run(*options).await,
+        Command::Scenario(options) => scenario::run(&options),
+        Command::TestRunner(options) => test_runner::run(&options),
+        Command::Up(options) => background::up(&options).await.map(|()| Verdict::Passed),
+        Command::Hold(options) => background::hold(&options).await.map(|()| Verdict::Passed),
+        Command::Down => background::down().await.map(|()| Verdict::Passed),
     };
-    result.unwrap_or_else(|error| {
-        eprintln!("regent-chaos: {error:#}");
-        ExitCode::FAILURE
-    })
+    let verdict = result.unwrap_or_else(|error| Verdict::of_error(&error));
+    if verdict != Verdict::Passed {
+        eprintln!("regent-chaos: {verdict}");
+    }
+    ExitCode::from(verdict.exit_code())
 }

@@ -1,6 +1,6 @@
 //! What a run found, as JSON for machines and as tables for people.
 //!
-//! A report fails if an acknowledged write was lost, two servers acknowledged at once, or a round got stuck.
+//! A report fails if an acknowledged write was lost, two servers acknowledged at once, or a check failed.
 
 mod conditions;
 mod quantiles;
@@ -11,6 +11,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
+
+use crate::verdict::{Verdict, is_timeout};
 
 pub use conditions::Conditions;
 pub use quantiles::Quantiles;
@@ -36,6 +38,12 @@ pub struct Report {
     pub double_writers: u64,
     /// Rounds that missed their deadline.
     pub stuck: u64,
+    /// Other failures: members with different rows, unexpected behaviour, errors of unknown cause.
+    #[serde(default)]
+    pub failed: u64,
+    /// Rounds that this machine cannot run.
+    #[serde(default)]
+    pub skipped: u64,
     /// One entry a round.
     pub events: Vec<EventReport>,
     /// Gaps between acknowledgements around the faults.
@@ -88,16 +96,32 @@ impl Report {
         self.events.push(event);
     }
 
-    /// Whether everything that was promised was kept.
-    #[must_use]
-    pub fn passed(&self) -> bool {
-        self.lost == 0 && self.phantom == 0 && self.double_writers == 0 && self.stuck == 0
+    /// Counts an error by its type: as a timeout or as a failure.
+    pub fn count_error(&mut self, error: &anyhow::Error) {
+        if is_timeout(error) {
+            self.stuck += 1;
+        } else {
+            self.failed += 1;
+        }
     }
 
-    /// 0 if it passed, 1 if not: the exit status of the program.
+    /// The verdict of the run.
+    pub fn verdict(&self) -> Verdict {
+        if self.lost + self.phantom + self.double_writers + self.failed > 0 {
+            Verdict::Failed(self.totals())
+        } else if self.skipped > 0 {
+            Verdict::Skipped(self.totals())
+        } else if self.stuck > 0 {
+            Verdict::TimedOut(self.totals())
+        } else {
+            Verdict::Passed
+        }
+    }
+
+    /// Whether every round ran and passed.
     #[must_use]
-    pub fn exit_code(&self) -> u8 {
-        u8::from(!self.passed())
+    pub fn passed(&self) -> bool {
+        self.verdict() == Verdict::Passed
     }
 
     /// Writes it as JSON.
@@ -127,16 +151,19 @@ mod tests {
     }
 
     #[test]
-    fn only_a_clean_run_exits_with_zero() {
-        assert_eq!(Report::default().exit_code(), 0);
+    fn every_violation_fails_the_run_even_after_a_timeout() {
+        assert_eq!(Report::default().verdict(), Verdict::Passed);
         for broken in [
             Report { lost: 1, ..Report::default() },
             Report { phantom: 1, ..Report::default() },
             Report { double_writers: 1, ..Report::default() },
-            Report { stuck: 1, ..Report::default() },
+            Report { failed: 1, ..Report::default() },
         ] {
-            assert_eq!(broken.exit_code(), 1, "{broken:?}");
+            assert!(matches!(broken.verdict(), Verdict::Failed(_)), "{broken:?}");
+            assert!(matches!(Report { stuck: 1, ..broken }.verdict(), Verdict::Failed(_)));
         }
+        assert!(matches!(Report { stuck: 1, ..Report::default() }.verdict(), Verdict::TimedOut(_)));
+        assert!(matches!(Report { skipped: 1, ..Report::default() }.verdict(), Verdict::Skipped(_)));
     }
 
     #[test]

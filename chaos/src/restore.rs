@@ -33,6 +33,7 @@ use crate::cluster::{Cluster, run_shown};
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 use crate::record::Record;
+use crate::verdict::{Verdict, worst};
 use crate::workload::{FIRST_TABLE, Load, Session, TABLE, Targets, Workload, prepare_table};
 use archives::{Archives, Place};
 pub use lost::Lost;
@@ -82,11 +83,11 @@ struct Scene {
     options: Options,
 }
 
-/// Runs it; returns the exit status: 0 only if exactly the rows are there that must be.
+/// Runs the scenario. It passes only if exactly the rows are there that must be.
 ///
 /// # Errors
 /// What went wrong, with the ends of the logs.
-pub async fn run(options: &Options) -> Result<u8> {
+pub async fn run(options: &Options) -> Result<Verdict> {
     println!("Starting {} members of {}.", options.cluster.members, options.cluster.engine);
     let cluster = options.cluster.builder()?.start().await.context("start the cluster")?;
     let scene = Scene {
@@ -101,7 +102,7 @@ pub async fn run(options: &Options) -> Result<u8> {
         scene.cluster.keep_files();
     }
     let ended = scene.cluster.shut_down().await;
-    played.and(ended).map(|()| 0)
+    worst(played, ended).map(|()| Verdict::Passed)
 }
 
 // === impl Scene ===

@@ -185,7 +185,7 @@ pub fn chosen(options: &Options) -> Vec<&'static Fault> {
 /// Runs the suite and prints as it goes. The report tells whether it passed, and is written also when the run fails.
 ///
 /// # Errors
-/// If no cluster can be started or cleaned up, or no fault has the name that was asked for.
+/// If the report cannot be written, or no fault has the name that was asked for.
 pub async fn run(options: &Options) -> Result<Report> {
     crate::workload::install_logging();
     let chosen = chosen(options);
@@ -195,15 +195,16 @@ pub async fn run(options: &Options) -> Result<Report> {
     }
     let mut report = Report { engine: options.engine.to_string(), ..Report::default() };
     let played = play(options, &chosen, &mut report).await;
-    if played.is_err() {
-        report.stuck += 1;
+    if let Err(error) = &played {
+        say(&format!("{error:#}"));
+        report.count_error(error);
     }
     say(&format!("{}\n{}", events_table(&report.events), summary_table(&report)));
-    say(&format!("{}\n{}: {}", report.conditions.line(), options.engine, report.verdict()));
+    say(&format!("{}\n{}: {}", report.conditions.line(), options.engine, report.summary()));
     if let Some(path) = &options.report {
         report.write(path)?;
     }
-    played.map(|()| report)
+    Ok(report)
 }
 
 async fn play(options: &Options, chosen: &[&Fault], report: &mut Report) -> Result<()> {
@@ -212,6 +213,7 @@ async fn play(options: &Options, chosen: &[&Fault], report: &mut Report) -> Resu
         let shape = Shape::of(options, fault);
         if fault.network && !shape.namespaces {
             say(&format!("{:<44} SKIPPED: cutting networks needs root", fault.name));
+            report.skipped += 1;
             continue;
         }
         if stage.as_ref().is_some_and(|stage| stage.shape() != &shape)

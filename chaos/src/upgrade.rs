@@ -28,7 +28,8 @@ use crate::judge::Judge;
 use crate::options::ClusterOptions;
 use crate::record::Record;
 use crate::report::{EventReport, Report};
-use crate::workload::{FIRST_TABLE, Load, Targets, Workload, prepare_table};
+use crate::verdict::{Verdict, worst};
+use crate::workload::{FIRST_TABLE, Load, Targets, Workload, check_after_timeout, prepare_table};
 
 /// Longest time until three new members are healthy.
 const FIRST_HEALTH: Duration = Duration::from_secs(180);
@@ -65,11 +66,11 @@ struct Upgrade {
     newer: PathBuf,
 }
 
-/// Runs it; returns the exit status: 0 only if the primary changed where it had to and nothing was lost.
+/// Runs the scenario. It passes only if the primary changed where it had to and nothing was lost.
 ///
 /// # Errors
 /// What went wrong, with the ends of the logs.
-pub async fn run(options: &Options) -> Result<u8> {
+pub async fn run(options: &Options) -> Result<Verdict> {
     let engine = options.cluster.engine;
     let Some(from) = &options.from else { return servers::run(options).await };
     let older = programs(from)?;
@@ -104,15 +105,15 @@ impl Upgrade {
         Ok(Self { judge: Judge::new(&record), cluster, targets, record, report, older, newer })
     }
 
-    /// The exit status, with the ends of the logs where something failed.
-    async fn end(self, played: Result<()>) -> Result<u8> {
+    /// The verdict, with the ends of the logs where something failed.
+    async fn end(self, played: Result<()>) -> Result<Verdict> {
         let failed = played.is_err() || !self.report.passed();
         if failed {
             eprintln!("{}", self.cluster.tails(40));
             self.cluster.keep_files();
         }
         let ended = self.cluster.shut_down().await;
-        played.and(ended).map(|()| u8::from(failed))
+        Ok(self.report.verdict().and(Verdict::of(worst(played, ended))))
     }
 
     async fn play(&mut self, older: &Path) -> Result<()> {
@@ -122,7 +123,7 @@ impl Upgrade {
         let writers = Workload::start(&self.targets, &self.record, Load::light())?;
         let steps = self.steps(&view).await;
         let stopped = writers.stop().await;
-        steps.and(stopped)?;
+        check_after_timeout(worst(steps, stopped), &self.cluster, &self.record).await?;
         // Whoever still has the older tool sees the cluster.
         let address = self.cluster.members().first().context("a member")?.api_address();
         let mut tool = Command::new(older.join("regentctl"));

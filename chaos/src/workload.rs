@@ -30,7 +30,7 @@ pub use notices::{CancelledWaits, install_logging};
 pub use observer::{BothWritable, Observer};
 pub use session::{Session, SessionError, TABLE, server_version};
 pub use targets::{Identity, Target, Targets, address_number};
-pub use verify::{FIRST_TABLE, Verified, clear_table, lost_between, prepare_table, verify};
+pub use verify::{FIRST_TABLE, Verified, check_after_timeout, clear_table, lost_between, prepare_table, verify};
 
 use crate::record::Record;
 use writer::Writer;

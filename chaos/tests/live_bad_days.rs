@@ -25,7 +25,10 @@ use regent_chaos::cluster::{Cluster, Source, member_of};
 use regent_chaos::ensure_in_time;
 use regent_chaos::record::Record;
 use regent_chaos::suite::{change_settings, force_failover, switch_over};
-use regent_chaos::workload::{FIRST_TABLE, Load, Session, Targets, Workload, install_logging, prepare_table, verify};
+use regent_chaos::verdict::{Verdict, worst};
+use regent_chaos::workload::{
+    FIRST_TABLE, Load, Session, Targets, Workload, check_after_timeout, install_logging, prepare_table, verify,
+};
 use regent_core::state::{Phase, SyncMode};
 use regent_core::view::ClusterView;
 use regent_core::{EngineKind, MemberId};
@@ -329,17 +332,16 @@ impl Day {
 
     async fn nothing_is_lost(&self) -> Result<()> {
         for one in verify(&self.targets, &self.record, &[1, 2, 3], 0, Duration::from_secs(120)).await? {
-            ensure!(one.presence.lost == 0 && !one.differs, "m{}: {:?}", one.member, one.presence);
+            one.ensure_intact()?;
         }
         println!("  {} writes acknowledged, 0 lost", self.record.totals().acked);
         Ok(())
     }
 }
 
-/// Longer scenes take turns by the seed, where there is one.
-fn has_turn(turn: u64) -> bool {
-    let seed = std::env::var("REGENT_LIVE_SEED").ok().and_then(|seed| seed.parse::<u64>().ok());
-    seed.is_none_or(|seed| seed / 9 % 2 == turn)
+/// The longer faults are split between two variants of the scenario.
+fn has_turn(turn: u8) -> bool {
+    common::half().is_none_or(|half| half == turn)
 }
 
 /// Little enough to catch up with at once: transactions, or bytes.
@@ -454,11 +456,11 @@ async fn bad_days(engine: EngineKind, kept: &Path, before: Option<(EngineKind, P
     let stopped = workload.stop().await;
     let outcome = match outcome.and_then(|_| stopped.map(drop)) {
         Ok(()) => day.ends().await,
-        failed => failed,
+        failed => check_after_timeout(failed, &day.cluster, &day.record).await,
     };
-    let outcome = outcome.map_err(|error| error.context(day.cluster.tails(30)));
+    let outcome = outcome.inspect_err(|_| eprintln!("{}", day.cluster.tails(30)));
     let ended = day.cluster.shut_down().await;
-    outcome.and(ended)
+    worst(outcome, ended)
 }
 
 /// All volumes are full at once, and have the agents' own files on them, as in pods. Agents that are started then agree on changes all the
@@ -466,9 +468,9 @@ async fn bad_days(engine: EngineKind, kept: &Path, before: Option<(EngineKind, P
 async fn full_everywhere(engine: EngineKind) -> Result<()> {
     println!("full disks everywhere");
     let cluster = Cluster::builder(engine).disks(true).start().await?;
-    let played = agents_on_full_disks(&cluster).await.map_err(|error| error.context(cluster.tails(30)));
+    let played = agents_on_full_disks(&cluster).await.inspect_err(|_| eprintln!("{}", cluster.tails(30)));
     let ended = cluster.shut_down().await;
-    played.and(ended)
+    worst(played, ended)
 }
 
 async fn agents_on_full_disks(cluster: &Cluster) -> Result<()> {
@@ -494,7 +496,7 @@ async fn agents_on_full_disks(cluster: &Cluster) -> Result<()> {
 fn what_goes_wrong_while_a_cluster_runs_is_told_with_its_remedy_and_changes_no_data() {
     let Some(_turn) = common::turn("bad days") else { return };
     if !rustix::process::geteuid().is_root() {
-        println!("bad days SKIPPED: small volumes need root");
+        regent_testkit::skip("small volumes need root");
         return;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
@@ -503,14 +505,14 @@ fn what_goes_wrong_while_a_cluster_runs_is_told_with_its_remedy_and_changes_no_d
     let mut before: Option<(EngineKind, PathBuf)> = None;
     for engine in common::engines() {
         if let Err(error) = Source::for_this_machine(engine) {
-            println!("bad days of {engine} SKIPPED: {error:#}");
+            regent_testkit::skip(format!("no server of {engine}: {error:#}"));
             continue;
         }
         println!("bad days of {engine}");
         let began = std::time::Instant::now();
         let outcome = runtime.block_on(bad_days(engine, kept.path(), before.take()));
-        outcome.unwrap_or_else(|error| panic!("{engine}: {error:#}"));
-        runtime.block_on(full_everywhere(engine)).unwrap_or_else(|error| panic!("{engine}, full disks everywhere: {error:#}"));
+        Verdict::of(outcome.context(engine)).assert_passed();
+        Verdict::of(runtime.block_on(full_everywhere(engine)).context("full disks everywhere").context(engine)).assert_passed();
         println!("bad days of {engine}: {:.0} s", began.elapsed().as_secs_f64());
         before = Some((engine, kept.path().join(engine.as_str())));
     }

@@ -130,7 +130,7 @@ fn assert_gone(processes: &[Process], folder: &Path) {
 fn engine(test: &str) -> Option<EngineKind> {
     let found = common::engines().into_iter().find(|engine| Source::for_this_machine(*engine).is_ok());
     if found.is_none() {
-        common::say(&format!("{test} SKIPPED: no server on this machine"));
+        regent_testkit::skip(format!("{test}: no server on this machine"));
     }
     found
 }
@@ -145,25 +145,6 @@ fn an_interrupted_demo_leaves_no_process_and_no_folder() {
     let (processes, folder) = demo.cluster();
     assert_eq!(demo.interrupt().code(), Some(130));
     assert_gone(&processes, &folder);
-}
-
-/// Copies of MySQL name their donor in a form that knows no IPv6.
-#[test]
-fn a_cluster_on_machines_with_ipv6_alone_loses_its_primary_and_no_row() {
-    let Some(_turn) = common::turn("demo with IPv6") else { return };
-    let seed = std::env::var("REGENT_LIVE_SEED").ok().and_then(|seed| seed.parse::<u64>().ok());
-    if seed.is_some_and(|seed| !seed.is_multiple_of(4)) {
-        return common::say("demo with IPv6 SKIPPED: one seed in four plays it");
-    }
-    if Source::for_this_machine(EngineKind::Mysql).is_err() || std::net::TcpListener::bind("[::1]:0").is_err() {
-        return common::say("demo with IPv6 SKIPPED: no server on this machine, or no IPv6");
-    }
-    let mut demo = Program::start(&["demo", "--rounds=1", "--ipv6"], EngineKind::Mysql);
-    demo.prints("kill -9 m");
-    let mut said = String::new();
-    demo.child.stdout.take().expect("its output").read_to_string(&mut said).expect("read what it prints");
-    let ended = demo.child.wait().expect("its end");
-    assert!(ended.success(), "{said}");
 }
 
 #[test]

@@ -15,6 +15,7 @@ use http_body_util::Full;
 use hyper::Request;
 use regent_chaos::checker::largest_gap;
 use regent_chaos::cluster::{Cluster, Profile};
+use regent_chaos::ensure_in_time;
 use regent_chaos::http::exchange;
 use regent_chaos::record::Record;
 use regent_chaos::workload::{FIRST_TABLE, Load, Targets, Workload, prepare_table, verify};
@@ -100,11 +101,10 @@ async fn router(cluster: &Cluster, id: MemberId, name: &str, label: &str) -> Res
     Ok(lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum())
 }
 
-async fn withstands(cluster: &Cluster) -> Result<()> {
+async fn withstands(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
     let before = cluster.wait_healthy(cluster.patience()).await?;
     let primary = before.primary.context("a primary")?;
     let targets = Arc::new(Targets::of(cluster)?);
-    let record = Arc::new(Record::create(cluster.base().join("ack-record"))?);
     prepare_table(&targets, FIRST_TABLE).await?;
     let writers = Workload::start(&targets, &record, Load::light())?;
     let (over, failures, began) = (AtomicBool::new(false), AtomicU32::new(0), record.now_ns());
@@ -139,7 +139,7 @@ async fn withstands(cluster: &Cluster) -> Result<()> {
     let now = record.now_ns();
     let gap = largest_gap(&record.acks_since(began), began, now).ms(now);
     let failures = failures.load(Ordering::Relaxed);
-    ensure!(failures == 0, "{failures} probes got no answer; the longest took {longest:?}");
+    ensure_in_time!(failures == 0, "{failures} probes got no answer; the longest took {longest:?}");
     ensure!(most < MEMORY_MAX, "an agent takes {} MiB", most / 1024.0 / 1024.0);
     common::say(&format!(
         "{} silent and slow connections: longest probe {} ms, longest gap of a writer {gap:.0} ms, most memory of an agent {:.0} MiB",
@@ -161,7 +161,7 @@ async fn withstands(cluster: &Cluster) -> Result<()> {
     cluster.wait_healthy(CHANGED).await?;
     writers.stop().await?;
     for one in verify(&targets, &record, &[1, 2, 3], 0, CHANGED).await? {
-        ensure!(one.presence.lost == 0 && !one.differs, "m{}: {:?}", one.member, one.presence);
+        one.ensure_intact()?;
     }
     Ok(())
 }
@@ -169,5 +169,5 @@ async fn withstands(cluster: &Cluster) -> Result<()> {
 #[test]
 fn ten_thousand_idle_connections_end_no_lease_and_agents_need_no_rights() {
     let cluster = |engine: EngineKind| Cluster::builder(engine).profile(Profile::Default).apart(common::knows("--agent"));
-    scene::on_each_engine("live doors", cluster, withstands);
+    scene::on_each_engine("live doors", cluster, scene::recorded(withstands));
 }

@@ -63,10 +63,9 @@ fn path(path: &Path) -> Result<&str> {
     path.to_str().context("a path of plain text")
 }
 
-async fn everything_is_changed(cluster: &Cluster) -> Result<()> {
+async fn everything_is_changed(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
     let before = cluster.wait_healthy(cluster.patience()).await?;
     let targets = Arc::new(Targets::of(cluster)?);
-    let record = Arc::new(Record::create(cluster.base().join("ack-record"))?);
     prepare_table(&targets, FIRST_TABLE).await?;
     let workload = Workload::start(&targets, &record, Load::light())?;
     tokio::time::sleep(WRITES).await;
@@ -83,7 +82,7 @@ async fn everything_is_changed(cluster: &Cluster) -> Result<()> {
     let after = cluster.wait_healthy(cluster.patience()).await?;
     ensure!((after.epoch, after.primary) == (before.epoch, before.primary), "somebody took over: {:?}", after.history.last());
     for one in verify(&targets, &record, &[1, 2, 3], 0, Duration::from_secs(120)).await? {
-        ensure!(one.presence.lost == 0 && !one.differs, "m{}: {:?}", one.member, one.presence);
+        one.ensure_intact()?;
     }
     common::say(&format!("{} writes acknowledged, 0 lost, no failover, longest gap {gap} ms", record.totals().acked));
     ensure_in_time!(gap < GAP_MS, "clients waited for {gap} ms");
@@ -222,16 +221,14 @@ async fn new_passwords(cluster: &Cluster, targets: &Targets) -> Result<()> {
 #[test]
 fn every_key_is_changed_while_clients_write() {
     let cluster = |engine| Cluster::builder(engine).profile(Profile::Default);
-    scene::on_each_engine("live keys", cluster, everything_is_changed);
+    scene::on_each_engine("live keys", cluster, scene::recorded(everything_is_changed));
 }
 
 #[test]
 fn a_removed_members_certificate_opens_nothing() {
     let cluster = |engine| Cluster::builder(engine).profile(Profile::Default);
     // It is the agents' doing, whatever the engine.
-    if common::plays("live removal", 0, 3) {
-        scene::on(&common::engines()[..1], "live removal", cluster, who_was_removed_is_out);
-    }
+    scene::on(&common::engines()[..1], "live removal", cluster, who_was_removed_is_out);
 }
 
 async fn a_stranger_answers(cluster: &Cluster) -> Result<()> {
@@ -243,10 +240,7 @@ async fn a_stranger_answers(cluster: &Cluster) -> Result<()> {
 #[test]
 fn who_merely_answers_at_a_stopped_members_address_hears_no_name() {
     let cluster = |engine| Cluster::builder(engine).profile(Profile::Default);
-    if common::plays("live stranger", 1, 3) {
-        let (engines, seeded) = (common::engines(), std::env::var_os("REGENT_LIVE_SEED").is_some());
-        scene::on(&engines[if seeded { engines.len() - 1 } else { 0 }..], "live stranger", cluster, a_stranger_answers);
-    }
+    scene::on_each_engine("live stranger", cluster, a_stranger_answers);
 }
 
 async fn a_member_is_faulty(cluster: &Cluster) -> Result<()> {
@@ -258,7 +252,5 @@ async fn a_member_is_faulty(cluster: &Cluster) -> Result<()> {
 #[test]
 fn large_requests_of_one_member_do_not_fill_anothers_memory() {
     let cluster = |engine| Cluster::builder(engine).profile(Profile::Default);
-    if common::plays("live large requests", 2, 3) {
-        scene::on(&common::engines()[..1], "live large requests", cluster, a_member_is_faulty);
-    }
+    scene::on(&common::engines()[..1], "live large requests", cluster, a_member_is_faulty);
 }

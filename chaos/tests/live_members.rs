@@ -45,11 +45,10 @@ fn wipe(base: &Path, name: &str) -> Result<()> {
     Ok(())
 }
 
-async fn members_come_and_go(cluster: &Cluster) -> Result<()> {
+async fn members_come_and_go(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
     // Two found the cluster, the third joins.
     cluster.wait_until("three members", CHANGED, |view| whole(view, &[1, 2, 3])).await?;
     let targets = Arc::new(Targets::of(cluster)?);
-    let record = Arc::new(Record::create(cluster.base().join("ack-record"))?);
     prepare_table(&targets, FIRST_TABLE).await?;
     let workload = Workload::start(&targets, &record, Load::light())?;
     tokio::time::sleep(WRITES).await;
@@ -70,7 +69,7 @@ async fn members_come_and_go(cluster: &Cluster) -> Result<()> {
     ensure!(record.totals().acked > before, "nobody could write while a member was replaced");
     workload.stop().await?;
     for one in verify(&targets, &record, &[1, 2, 3], 0, Duration::from_secs(120)).await? {
-        ensure!(one.presence.lost == 0 && !one.differs, "m{}: {:?}", one.member, one.presence);
+        one.ensure_intact()?;
     }
     two_volumes_are_lost(cluster, &targets, &record).await?;
     leave_at_once(cluster, &targets, &record).await?;
@@ -111,7 +110,7 @@ async fn two_volumes_are_lost(cluster: &Cluster, targets: &Arc<Targets>, record:
     workload.stop().await?;
     ensure!(record.totals().acked > written_alone, "nobody can write once new members have joined");
     for one in verify(targets, record, &[1, 2, 3], 0, Duration::from_secs(120)).await? {
-        ensure!(one.presence.lost == 0 && !one.differs, "m{}: {:?}", one.member, one.presence);
+        one.ensure_intact()?;
     }
     Ok(())
 }
@@ -135,5 +134,5 @@ async fn leave_at_once(cluster: &Cluster, targets: &Arc<Targets>, record: &Arc<R
 #[test]
 fn a_member_joins_and_a_wiped_one_is_replaced_while_clients_write() {
     let cluster = |engine| Cluster::builder(engine).profile(Profile::Default).joining(true);
-    scene::on_each_engine("live members", cluster, members_come_and_go);
+    scene::on_each_engine("live members", cluster, scene::recorded(members_come_and_go));
 }

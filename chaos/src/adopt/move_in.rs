@@ -5,7 +5,6 @@
 //!     ─► a take-over that cannot be done is given back ─► take-over ─► the old one is closed ─► the primary is killed ─► every row, once
 //! ```
 
-use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
@@ -13,19 +12,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use regent_core::EngineKind;
 use regent_core::message::Role;
 use regent_core::view::ClusterView;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
+use super::ledger::{Ledger, ROW_COUNTS};
 use super::old::{OldServer, write};
 use super::snapshot::{Session, Snapshot, Way};
 use super::{FIRST, postgres, provider};
 use crate::cluster::{Cluster, Source};
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
+use crate::verdict::Verdict;
 
 /// For all members to have copied, or to be whole again.
 pub(super) const WHOLE: Duration = Duration::from_secs(180);
@@ -78,11 +79,11 @@ pub struct Options {
     pub seed: u64,
 }
 
-/// Runs it; returns the exit status.
+/// Runs the scenario.
 ///
 /// # Errors
 /// What went wrong, with the ends of the logs.
-pub async fn run(options: &Options) -> Result<u8> {
+pub async fn run(options: &Options) -> Result<Verdict> {
     ensure!(!options.logical || options.cluster.engine == EngineKind::Postgres, "--logical needs --engine postgres");
     let engine = options.cluster.engine;
     ensure!(!options.managed || options.logical || engine != EngineKind::Postgres, "--managed needs --logical with PostgreSQL");
@@ -423,18 +424,11 @@ pub(super) fn words(output: &Output) -> String {
     [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned()).join("")
 }
 
-/// What writers were told: the number of each row that was acknowledged, and of those of which nothing is known.
-#[derive(Debug, Default)]
-pub(super) struct Told {
-    pub(super) acknowledged: Vec<(u32, u32)>,
-    unknown: Vec<(u32, u32)>,
-}
-
 pub(super) struct Writers {
     ends: Arc<AtomicBool>,
     written: Arc<std::sync::atomic::AtomicU64>,
     longest_ms: Arc<std::sync::atomic::AtomicU64>,
-    tasks: Vec<JoinHandle<Told>>,
+    tasks: Vec<JoinHandle<Ledger>>,
 }
 
 // === impl Writers ===
@@ -466,9 +460,9 @@ impl Writers {
         Duration::from_millis(self.longest_ms.swap(0, Ordering::Relaxed))
     }
 
-    pub(super) async fn stop(self) -> Result<Told> {
+    pub(super) async fn stop(self) -> Result<Ledger> {
         self.ends.store(true, Ordering::Relaxed);
-        let mut all = Told::default();
+        let mut all = Ledger::default();
         for task in self.tasks {
             let told = task.await?;
             all.acknowledged.extend(told.acknowledged);
@@ -484,13 +478,14 @@ async fn write_on(
     ends: Arc<AtomicBool>,
     written: Arc<std::sync::atomic::AtomicU64>,
     longest_ms: Arc<std::sync::atomic::AtomicU64>,
-) -> Told {
-    let (mut told, mut way, mut last, mut session) = (Told::default(), 0, None::<Instant>, None);
+) -> Ledger {
+    let (mut told, mut way, mut last, mut session) = (Ledger::default(), 0, None::<Instant>, None);
     for number in 1.. {
         if ends.load(Ordering::Relaxed) {
             break;
         }
         tokio::time::sleep(PACE).await;
+        let sent = Instant::now();
         let written_now = async {
             let mut open: Session = match session.take() {
                 Some(open) => open,
@@ -502,14 +497,14 @@ async fn write_on(
         match written_now.await {
             Ok(open) => {
                 session = Some(open);
-                told.acknowledged.push((writer, number));
+                told.acknowledged.insert((writer, number), sent);
                 written.fetch_add(1, Ordering::Relaxed);
                 if let Some(last) = last.replace(Instant::now()) {
                     longest_ms.fetch_max(u64::try_from(last.elapsed().as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
                 }
             }
             Err(_) => {
-                told.unknown.push((writer, number));
+                told.unknown.insert((writer, number));
                 way = (way + 1) % ways.len();
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -519,19 +514,7 @@ async fn write_on(
 }
 
 /// Acknowledged rows are there once; others at most once.
-pub(super) async fn every_row(way: &Way, told: &Told) -> Result<String> {
-    let rows = way.texts("SELECT writer, number, count(*) FROM moved GROUP BY writer, number").await?;
-    let mut found: BTreeMap<(u32, u32), u32> = BTreeMap::new();
-    for row in &rows {
-        let numbers: Vec<u32> = row.split(" | ").map(str::parse).collect::<Result<_, _>>()?;
-        let [writer, number, count] = numbers[..] else { bail!("a strange row: {row}") };
-        found.insert((writer, number), count);
-    }
-    let doubled: Vec<_> = found.iter().filter(|(_, count)| **count != 1).collect();
-    ensure!(doubled.is_empty(), "{} rows are there twice: {:?}", doubled.len(), doubled.first());
-    let lost: Vec<_> = told.acknowledged.iter().filter(|row| !found.contains_key(row)).collect();
-    ensure!(lost.is_empty(), "{} acknowledged rows are lost: {:?}", lost.len(), lost.first());
-    let known = told.acknowledged.len() + told.unknown.len();
-    ensure!(found.len() <= known, "{} rows are there, and {known} were written", found.len());
+pub(super) async fn every_row(way: &Way, told: &Ledger) -> Result<String> {
+    told.check(&way.texts(ROW_COUNTS).await?, None)?;
     Ok(format!("{} acknowledged rows are there, each once", told.acknowledged.len()))
 }

@@ -9,7 +9,6 @@
 
 mod restored;
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -18,12 +17,14 @@ use regent_core::view::ClusterView;
 use regent_core::{EngineKind, MemberId};
 use serde_json::json;
 
-use super::move_in::{Told, Writers, change_settings, every_row, regentctl, words};
+use super::ledger::ROW_COUNTS;
+use super::move_in::{Writers, change_settings, every_row, regentctl, words};
 use super::postgres;
 use super::snapshot::Way;
 use crate::cluster::Cluster;
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
+use crate::verdict::{Verdict, worst};
 use restored::restore;
 
 /// For all members of a cluster to have copied, or to be whole again.
@@ -60,11 +61,11 @@ pub enum Part {
     Restore,
 }
 
-/// Runs it; returns the exit status.
+/// Runs the scenario.
 ///
 /// # Errors
 /// What went wrong, with the ends of the logs.
-pub async fn run(options: &Options) -> Result<u8> {
+pub async fn run(options: &Options) -> Result<Verdict> {
     let one = options.cluster.builder()?.idle(true).start().await.context("prepare the first site")?;
     let two = options.cluster.builder()?.idle(true).beside(&one).start().await.context("prepare the second site")?;
     let played = play(&one, &two, options).await;
@@ -72,7 +73,7 @@ pub async fn run(options: &Options) -> Result<u8> {
         eprintln!("{}", two.tails(40));
     }
     let ended = two.shut_down().await;
-    one.conclude(played.and(ended)).await
+    one.conclude(worst(played, ended)).await
 }
 
 async fn play(one: &Cluster, two: &Cluster, options: &Options) -> Result<()> {
@@ -182,6 +183,9 @@ async fn lose(one: &Cluster, two: &Cluster, say: &impl Fn(&str)) -> Result<()> {
     let writers = begin(two, one).await?;
     let refused = regentctl(one, &["take-over", "--lost", "--yes"])?;
     ensure!(!refused.status.success(), "a site that answers was given up: {}", words(&refused));
+    // Some rows must be too old to be lost, or the check below could not fail.
+    tokio::time::sleep(2 * LATE).await;
+    let unreplicated_since = Instant::now() - LATE;
     for member in two.members() {
         two.stop_member(member.id)?;
     }
@@ -194,7 +198,8 @@ async fn lose(one: &Cluster, two: &Cluster, say: &impl Fn(&str)) -> Result<()> {
     one.wait_healthy(WHOLE).await?;
     let told = writers.stop().await?;
     let way = Way::application(one, routers(one)[0]);
-    say(&format!("it came back, and follows: {}", few_lost(&way, &told).await?));
+    let lost = told.check(&way.texts(ROW_COUNTS).await?, Some(unreplicated_since..at))?;
+    say(&format!("it came back, and follows: {lost} of {} acknowledged rows were lost with it", told.acknowledged.len()));
     same_rows(one, two).await
 }
 
@@ -296,16 +301,4 @@ fn follow(view: &ClusterView, wanted: usize) -> bool {
 fn copied(cluster: &Cluster) -> usize {
     let logs = cluster.logs().into_iter().filter_map(|log| std::fs::read_to_string(log).ok());
     logs.map(|log| log.matches("The copy is in place").count()).sum()
-}
-
-/// Nothing is there twice, and only the newest of the lost site's rows are missing.
-async fn few_lost(way: &Way, told: &Told) -> Result<String> {
-    let rows = way.texts("SELECT writer, number, count(*) FROM moved GROUP BY writer, number").await?;
-    ensure!(rows.iter().all(|row| row.ends_with(" | 1")), "rows are there twice");
-    let found: BTreeSet<String> = rows.into_iter().collect();
-    let lost = told.acknowledged.iter().filter(|(writer, number)| !found.contains(&format!("{writer} | {number} | 1"))).count();
-    // Each writer takes at least five milliseconds for a row.
-    let most = usize::try_from(LATE.as_millis() / 5).unwrap_or(usize::MAX) * 4;
-    ensure!(lost < most, "{lost} of {} acknowledged rows are lost", told.acknowledged.len());
-    Ok(format!("{lost} of {} acknowledged rows were lost with it", told.acknowledged.len()))
 }

@@ -191,3 +191,23 @@ impl Snapshot {
         self.facts.iter().map(|(name, rows)| format!("{} {name}", rows.len())).collect::<Vec<_>>().join(", ")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn snapshot(checksum: &str, tuned: &str, other: &str) -> Snapshot {
+        let settings = [("work_mem", tuned), ("fsync", other)].map(|(name, value)| (name.to_owned(), value.to_owned()));
+        Snapshot { facts: [("rows", vec![checksum.to_owned()])].into(), settings: settings.into(), tuned: &["work_mem"] }
+    }
+
+    #[test]
+    fn changed_rows_and_parameters_are_caught() {
+        let before = snapshot("17", "5MB", "on");
+        assert!(before.compare(&before, true).is_ok());
+        assert!(before.compare(&snapshot("18", "5MB", "on"), false).is_err());
+        assert!(before.compare(&snapshot("17", "4MB", "on"), false).is_err());
+        assert!(before.compare(&snapshot("17", "5MB", "off"), true).is_err());
+        assert!(before.compare(&snapshot("17", "5MB", "off"), false).is_ok());
+    }
+}

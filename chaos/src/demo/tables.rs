@@ -55,6 +55,7 @@ pub(super) fn verdict(report: &Report, unknown: u64) -> String {
         format!("doubled or invented  {:>9}", report.phantom),
         format!("by a second writer   {:>9}", report.double_writers),
         format!("rounds stuck         {:>9}", report.stuck),
+        format!("other failures       {:>9}", report.failed),
         format!("outcome unknown      {unknown:>9}   (the connection broke before the answer; either is right)"),
     ];
     if gaps.n > 0 {

@@ -25,6 +25,7 @@ use super::{Fault, Options, consent, made, memory};
 use crate::judge::Judge;
 use crate::record::{Attempt, Record};
 use crate::report::{Conditions, EventReport, Report, events_table, summary_table, write_json};
+use crate::verdict::Verdict;
 use crate::workload::{Load, TABLE, Targets, Workload, address_number, clear_table, prepare_table, server_version};
 
 /// Longest time until new pods are a whole cluster.
@@ -61,11 +62,11 @@ struct Folder {
     keep: bool,
 }
 
-/// Runs it; returns the exit status: 0 only if nothing was lost, doubled or stuck.
+/// Runs the scenario. It passes only if nothing was lost, doubled or stuck.
 ///
 /// # Errors
 /// When the cluster cannot be found or asked.
-pub async fn run(options: Options) -> Result<u8> {
+pub async fn run(options: Options) -> Result<Verdict> {
     let kubectl = Kubectl::new(&options.namespace)?;
     let faults = consent::faults(&kubectl, &options).await?;
     let setting = match &options.apply {
@@ -94,11 +95,13 @@ pub async fn run(options: Options) -> Result<u8> {
     if let Some(killer) = killer {
         println!("Controllers that were killed meanwhile: {}.", killer.count());
     }
-    writers.stop().await?;
+    let stopped = writers.stop().await;
     if demo.stop.is_cancelled() {
         bail!("interrupted by a signal: nothing was compared; what was switched off is on again");
     }
-    demo.finish(&options).await
+    // Data that could not be compared may be lost, so even a timeout fails here.
+    let verdict = demo.finish(&options).await.unwrap_or_else(|error| Verdict::Failed(format!("{error:#}")));
+    Ok(verdict.and(Verdict::of(stopped)))
 }
 
 /// Told by SIGINT or SIGTERM.
@@ -117,7 +120,7 @@ fn stop_signals() -> Result<CancellationToken> {
 }
 
 /// Says what would be done.
-async fn plan(setting: &Setting, faults: &[Fault], options: &Options) -> Result<u8> {
+async fn plan(setting: &Setting, faults: &[Fault], options: &Options) -> Result<Verdict> {
     let pods = setting.pods().await?;
     let view = setting.view(&pods).await?;
     println!("{} of {}, clients at {}:", setting.cluster, setting.engine, setting.service);
@@ -129,7 +132,7 @@ async fn plan(setting: &Setting, faults: &[Fault], options: &Options) -> Result<
     println!("{} times, one after the other, the cluster whole in between:", options.rounds);
     faults.iter().for_each(|fault| println!("{}", fault.line()));
     println!("A table {TABLE} is made in the application's database, emptied, and filled. Nothing was changed now.");
-    Ok(0)
+    Ok(Verdict::Passed)
 }
 
 // === impl Demo ===
@@ -187,8 +190,8 @@ impl Demo {
             self.learn(&pods, &view, struck_ns);
         }
         if let Err(error) = &played {
-            event.verdict = format!("stuck: {error:#}");
-            self.report.stuck += 1;
+            event.verdict = Verdict::of_error(error).to_string();
+            self.report.count_error(error);
             if !self.stop.is_cancelled() {
                 self.keep_logs().await;
             }
@@ -234,7 +237,7 @@ impl Demo {
     }
 
     /// Compares every member with what the writer was told, and prints the result.
-    async fn finish(mut self, options: &Options) -> Result<u8> {
+    async fn finish(mut self, options: &Options) -> Result<Verdict> {
         self.judge.count(&mut self.report);
         let totals = self.record.totals();
         println!("\nThe writer has stopped. Comparing {} acknowledged writes with every member.", totals.acked);
@@ -243,7 +246,7 @@ impl Demo {
         self.learn(&pods, &view, self.record.now_ns());
         let targets = self.setting.targets(&pods, &view);
         // A stuck cluster is judged by whoever serves, if anybody does.
-        let stuck = self.report.stuck > 0;
+        let stuck = self.report.stuck + self.report.failed > 0;
         let members: Vec<u64> = match stuck {
             false => targets.members.iter().map(|target| target.member).collect(),
             true => view.primary.map(|id| id.0).into_iter().collect(),
@@ -254,7 +257,7 @@ impl Demo {
         if self.report.events.len() <= ROWS_MAX {
             println!("\n{}", events_table(&self.report.events));
         }
-        println!("\n{}\n{}", summary_table(&self.report), self.report.verdict());
+        println!("\n{}\n{}", summary_table(&self.report), self.report.summary());
         let memory = memory::agents(&self.setting, &pods).await.unwrap_or_else(|error| {
             println!("Memory of the agents: not told: {error:#}");
             BTreeMap::new()
@@ -271,7 +274,7 @@ impl Demo {
             self.keep_logs().await;
         }
         self.folder.keep = options.keep_logs || !self.report.passed();
-        Ok(self.report.exit_code())
+        Ok(self.report.verdict())
     }
 
     /// A PostgreSQL server is told by its address; the member is what the oracle knows.

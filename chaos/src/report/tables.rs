@@ -52,12 +52,15 @@ fn number(ms: f64) -> Cell {
 impl Report {
     /// What was found, in one line.
     #[must_use]
-    pub fn verdict(&self) -> String {
-        let Self { rounds, acknowledged, lost, phantom, double_writers, stuck, .. } = self;
-        let word = if self.passed() { "passed" } else { "FAILED" };
+    pub fn summary(&self) -> String {
+        if self.passed() { format!("passed: {}", self.totals()) } else { self.verdict().to_string() }
+    }
+
+    pub(super) fn totals(&self) -> String {
+        let Self { rounds, acknowledged, lost, phantom, double_writers, stuck, failed, skipped, .. } = self;
         format!(
-            "{word}: {rounds} rounds, {acknowledged} writes acknowledged, {lost} lost, {phantom} phantom, \
-             {double_writers} by a second writer, {stuck} rounds stuck"
+            "{rounds} rounds, {acknowledged} writes acknowledged, {lost} lost, {phantom} phantom, \
+             {double_writers} by a second writer, {stuck} rounds stuck, {failed} failed, {skipped} skipped"
         )
     }
 }

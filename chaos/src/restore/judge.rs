@@ -16,7 +16,7 @@ const QUERY: Duration = Duration::from_secs(60);
 
 /// What the rows of a restored database say.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Verdict {
+struct Discrepancies {
     /// Acknowledged before the instant, and not there.
     lost: Vec<u64>,
     /// Sent after it, and there.
@@ -40,8 +40,8 @@ pub(super) async fn judge(targets: &Targets, record: &Record, at: u64) -> Result
         };
         let (held, verdict) = loop {
             let held: BTreeSet<u64> = session.numbers(&format!("SELECT id FROM {TABLE}"), QUERY).await?.into_iter().collect();
-            let verdict = Verdict::of(&attempts, &held, at);
-            if verdict == Verdict::default() || Instant::now() > until {
+            let verdict = Discrepancies::of(&attempts, &held, at);
+            if verdict == Discrepancies::default() || Instant::now() > until {
                 break (held, verdict);
             }
             sleep(Duration::from_millis(200)).await;
@@ -63,7 +63,7 @@ pub(super) async fn judge(targets: &Targets, record: &Record, at: u64) -> Result
 /// Some are missing or too many: the first ones are named, with their times before `at`.
 pub(super) fn verdict(record: &Record, held: &BTreeSet<u64>, at: u64) -> Result<()> {
     let attempts: Vec<Attempt> = record.attempts()?.collect::<Result<_, _>>()?;
-    let verdict = Verdict::of(&attempts, held, at);
+    let verdict = Discrepancies::of(&attempts, held, at);
     let about = |ids: &[u64]| {
         let named = attempts.iter().filter(|attempt| ids.contains(&attempt.id)).take(5);
         let ms = |ns: u64| (i128::from(ns) - i128::from(at)) as f64 / 1e6;
@@ -73,15 +73,15 @@ pub(super) fn verdict(record: &Record, held: &BTreeSet<u64>, at: u64) -> Result<
         });
         words.collect::<Vec<_>>().join("; ")
     };
-    let Verdict { lost, late } = &verdict;
+    let Discrepancies { lost, late } = &verdict;
     ensure!(lost.is_empty(), "{} acknowledged rows are LOST ({})", lost.len(), about(lost));
     ensure!(late.is_empty(), "{} rows are from after the instant ({})", late.len(), about(late));
     Ok(())
 }
 
-// === impl Verdict ===
+// === impl Discrepancies ===
 
-impl Verdict {
+impl Discrepancies {
     fn of(attempts: &[Attempt], held: &BTreeSet<u64>, at: u64) -> Self {
         let mut verdict = Self::default();
         for attempt in attempts {
@@ -105,9 +105,9 @@ mod tests {
     fn what_was_under_way_at_the_instant_may_be_there_or_not() {
         let attempt = |id, sent_ns, ended_ns| Attempt { id, writer: 0, sent_ns, ended_ns, outcome: Outcome::Acked, server: None };
         let attempts = [attempt(1, 10, 20), attempt(2, 90, 110), attempt(3, 101, 120)];
-        let of = |held: &[u64]| Verdict::of(&attempts, &held.iter().copied().collect(), 100);
-        assert_eq!(of(&[1]), Verdict::default());
-        assert_eq!(of(&[1, 2]), Verdict::default());
-        assert_eq!(of(&[2, 3]), Verdict { lost: vec![1], late: vec![3] });
+        let of = |held: &[u64]| Discrepancies::of(&attempts, &held.iter().copied().collect(), 100);
+        assert_eq!(of(&[1]), Discrepancies::default());
+        assert_eq!(of(&[1, 2]), Discrepancies::default());
+        assert_eq!(of(&[2, 3]), Discrepancies { lost: vec![1], late: vec![3] });
     }
 }

@@ -11,6 +11,7 @@ use regent_core::view::{ClusterView, MemberView};
 use tokio::time::sleep;
 
 use super::{HEALTH, STORED, Scene, say};
+use crate::ensure_in_time;
 
 /// What its agent says then.
 const EXCHANGES: &str = "the data are exchanged";

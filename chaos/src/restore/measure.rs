@@ -21,6 +21,7 @@ use crate::cluster::Cluster;
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 use crate::record::{Outcome, Record};
+use crate::verdict::Verdict;
 use crate::workload::{FIRST_TABLE, Load, Session, Targets, Workload, prepare_table};
 
 /// How often the log is stored unless somebody says otherwise, s.
@@ -50,7 +51,7 @@ pub struct Options {
 ///
 /// # Errors
 /// The cluster or the restore failed.
-pub async fn run(options: &Options) -> Result<u8> {
+pub async fn run(options: &Options) -> Result<Verdict> {
     let cluster = options.cluster.builder()?.start().await.context("start the cluster")?;
     let measured = measure(&cluster, options).await;
     cluster.conclude(measured).await

@@ -31,6 +31,7 @@ use crate::cluster::Cluster;
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 use crate::record::Record;
+use crate::verdict::Verdict;
 use crate::workload::{FIRST_TABLE, Load, Targets, Workload, prepare_table};
 
 /// Between two questions whether an instant can be had.
@@ -79,30 +80,30 @@ struct Soak<'a> {
     rng: StdRng,
 }
 
-/// Runs it; returns the exit status: 0 only if every restore had exactly the rows that it must have.
+/// Runs the scenario. It passes only if every restore had exactly the rows that it must have.
 ///
 /// # Errors
 /// The cluster itself failed, with the ends of its logs.
-pub async fn run(options: &Options) -> Result<u8> {
+pub async fn run(options: &Options) -> Result<Verdict> {
     let Options { cluster: shape, rounds, seed } = options;
     println!("{rounds} rounds on {} members of {}, seed {seed}.", shape.members, shape.engine);
     let cluster = shape.builder()?.start().await.context("start the cluster")?;
-    let played = play(&cluster, *rounds, *seed).await;
+    let mut problems = Vec::new();
+    let played = play(&cluster, *rounds, *seed, &mut problems).await;
     if played.is_err() {
         eprintln!("{}", cluster.tails(40));
     }
-    if !matches!(played, Ok(0)) {
+    if played.is_err() || !problems.is_empty() {
         cluster.keep_files();
     }
     let ended = cluster.shut_down().await;
-    let failed = played.with_context(|| format!("seed {seed}"))?;
-    ended?;
-    println!("{}: {rounds} rounds, {failed} failed.", shape.engine);
-    Ok(u8::from(failed > 0))
+    println!("{}: {rounds} rounds, {} failed.", shape.engine, problems.len());
+    let run = Verdict::of(played.with_context(|| format!("seed {seed}"))).and(Verdict::of(ended));
+    Ok(problems.into_iter().fold(run, Verdict::and))
 }
 
-/// How many rounds failed.
-async fn play(cluster: &Cluster, rounds: usize, seed: u64) -> Result<usize> {
+/// Adds the verdict of each round that did not pass to `problems`, where a later timeout cannot hide it.
+async fn play(cluster: &Cluster, rounds: usize, seed: u64, problems: &mut Vec<Verdict>) -> Result<()> {
     cluster.wait_healthy(HEALTH).await?;
     let targets = Arc::new(Targets::of(cluster)?);
     prepare_table(&targets, FIRST_TABLE).await?;
@@ -120,7 +121,6 @@ async fn play(cluster: &Cluster, rounds: usize, seed: u64) -> Result<usize> {
     let blows = [Blow::None, Blow::Server, Blow::Machine, Blow::Archive, Blow::Twice];
     let mut all: Vec<(Mood, Blow)> = Mood::ALL.iter().flat_map(|mood| blows.map(|blow| (*mood, blow))).collect();
     all.shuffle(&mut soak.rng);
-    let mut failed = 0;
     for (round, (mood, blow)) in (1..=rounds).zip(all.into_iter().cycle()) {
         if round % BASE == 0 {
             soak.ask_for_a_base()?;
@@ -133,7 +133,7 @@ async fn play(cluster: &Cluster, rounds: usize, seed: u64) -> Result<usize> {
         match judged {
             Ok(words) => println!("{what}  {words}"),
             Err(error) => {
-                failed += 1;
+                problems.push(Verdict::of_error(&error));
                 println!("{what}  FAILED: {error:#}");
                 soak.bucket.save(&cluster.base().join(format!("store-{round}")))?;
             }
@@ -143,12 +143,11 @@ async fn play(cluster: &Cluster, rounds: usize, seed: u64) -> Result<usize> {
     match soak.lose_log(&mut archives, &targets).await {
         Ok(words) => println!("     the server removed log that was not stored: {words}"),
         Err(error) => {
-            failed += 1;
+            problems.push(Verdict::of_error(&error));
             println!("     the server removed log that was not stored: FAILED: {error:#}");
         }
     }
-    writers.stop().await?;
-    Ok(failed)
+    writers.stop().await
 }
 
 fn secret(cluster: &Cluster, name: &str, text: &str) -> Result<PathBuf> {

@@ -1,5 +1,6 @@
 //! A cluster with its record, and what was judged so far.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +20,10 @@ use crate::cluster::{Cluster, Isolation, Profile, member_of};
 use crate::ensure_in_time;
 use crate::record::Record;
 use crate::report::{Conditions, EventReport, Report};
-use crate::workload::{CLIENTS, FIRST_TABLE, Load, Observer, Session, Targets, Workload, prepare_table, verify};
+use crate::verdict::worst;
+use crate::workload::{
+    CLIENTS, FIRST_TABLE, Load, Observer, Session, Targets, Workload, check_after_timeout, prepare_table, verify,
+};
 
 /// For all members to stream again after anything.
 const HEALTHY: Duration = Duration::from_secs(60);
@@ -73,7 +77,6 @@ pub struct Stage {
     targets: Arc<Targets>,
     record: Arc<Record>,
     observer: Option<Observer>,
-    rng: StdRng,
     seed: u64,
     appointments: Appointments,
     /// Ids up to here were found on all members.
@@ -105,8 +108,9 @@ impl Played {
     /// Enters the event into the report, however it ended; an error if anything was wrong.
     fn enter(self, name: &str, ended: Result<()>, report: &mut Report) -> Result<()> {
         let Self { mut event, counts, mut problems } = self;
+        report.failed += u64::from(!problems.is_empty());
         if let Err(error) = ended {
-            report.stuck += 1;
+            report.count_error(&error);
             problems.push(format!("{error:#}"));
         }
         name.clone_into(&mut event.kind);
@@ -135,14 +139,14 @@ impl Stage {
         let builder = builder.settings(|settings| settings.max_backlog_ms = shape.max_backlog_ms);
         let cluster = builder.isolation(isolation).keep(shape.keep).start().await?;
         if let Err(error) = cluster.wait_healthy(CREATED).await {
-            bail!("{error:#}\n{}", cluster.tails(30));
+            eprintln!("{}", cluster.tails(30));
+            return Err(error);
         }
         let targets = Arc::new(Targets::of(&cluster)?);
         let record = Arc::new(Record::create(cluster.base().join("ack-record"))?);
         prepare_table(&targets, FIRST_TABLE).await?;
         let observer = Some(Observer::start(&targets, &record));
-        let rng = StdRng::seed_from_u64(seed);
-        Ok(Self { shape, cluster, targets, record, observer, rng, seed, appointments: Appointments::default(), verified: 0 })
+        Ok(Self { shape, cluster, targets, record, observer, seed, appointments: Appointments::default(), verified: 0 })
     }
 
     /// What it was built as.
@@ -199,7 +203,8 @@ impl Stage {
         played.problems.extend(self.learn(&before, report));
         let (began_ns, acked) = (self.record.now_ns(), self.record.totals().acked);
         let workload = Workload::start(&self.targets, &self.record, Load::light().among(self.shape.clients))?;
-        let mut round = Round::new(fault.name, &self.cluster, &self.targets, &self.record, &mut self.rng, before.clone());
+        let mut rng = rng_for(self.seed, fault, report);
+        let mut round = Round::new(fault.name, &self.cluster, &self.targets, &self.record, &mut rng, before.clone());
         let mut came_ns = None;
         let outcome = async {
             round.warm_up().await?;
@@ -235,7 +240,7 @@ impl Stage {
             played.problems.extend(self.learn(view, report));
         }
         played.problems.extend(self.one_writer(&before, began_ns, report)?);
-        let after = outcome?;
+        let after = check_after_timeout(outcome, &self.cluster, &self.record).await?;
         describe(&mut played.event, &before, &after);
         played.problems.extend(self.same_rows(&after, &before, &mut played.event, report).await?);
         played.problems.extend(differences(&after));
@@ -257,7 +262,7 @@ impl Stage {
         if compared.is_err() {
             self.cluster.keep_files();
         }
-        compared.and(self.cluster.shut_down().await)
+        worst(compared, self.cluster.shut_down().await)
     }
 
     /// Compares all rows of the run, not only those of the last round. A cluster that is not healthy was reported before.
@@ -309,7 +314,6 @@ impl Stage {
             problems.push(format!("{phantom} rows that must not be there: {verified:?}"));
         }
         if let Some(other) = verified.iter().find(|one| one.differs) {
-            report.stuck += 1;
             let (held, primarys) = (&other.presence, &verified[0].presence);
             problems.push(format!("m{} holds other rows than the primary: {held:?}, the primary: {primarys:?}", other.member));
         }
@@ -367,6 +371,14 @@ impl Stage {
     }
 }
 
+/// Each round has its own generator, so a fault that is rerun alone draws the same numbers as in the whole suite.
+fn rng_for(seed: u64, fault: &Fault, report: &Report) -> StdRng {
+    let repetition = report.events.iter().filter(|event| event.kind == fault.name).count();
+    let mut hasher = DefaultHasher::new();
+    (seed, fault.name, repetition).hash(&mut hasher);
+    StdRng::seed_from_u64(hasher.finish())
+}
+
 /// Fills in what the cluster itself says of the event.
 fn describe(event: &mut EventReport, before: &ClusterView, after: &ClusterView) {
     event.successor = after.primary.map(|id| id.to_string()).unwrap_or_default();
@@ -398,6 +410,31 @@ mod tests {
     use anyhow::anyhow;
 
     use super::*;
+    use crate::suite::FAULTS;
+    use crate::verdict::{Timeout, Verdict};
+
+    #[test]
+    fn a_round_times_out_only_if_nothing_else_was_wrong() {
+        let verdict = |problems: &[&str], ended| {
+            let played = Played { problems: problems.iter().map(ToString::to_string).collect(), ..Played::default() };
+            let mut report = Report::default();
+            assert!(played.enter("server killed", ended, &mut report).is_err());
+            report.verdict()
+        };
+        let late = || Err(Timeout("no primary".into()).into());
+        assert!(matches!(verdict(&[], late()), Verdict::TimedOut(_)));
+        assert!(matches!(verdict(&["m2 holds other rows"], late()), Verdict::Failed(_)));
+        assert!(matches!(verdict(&["m2 says that its data differ"], Ok(())), Verdict::Failed(_)));
+        assert!(matches!(verdict(&[], Err(anyhow!("m1 acknowledged a write without a quorum"))), Verdict::Failed(_)));
+    }
+
+    #[test]
+    fn a_fault_draws_the_same_numbers_whatever_ran_before() {
+        let mut report = Report::default();
+        report.add(EventReport { kind: FAULTS[0].name.into(), ..EventReport::default() }, true);
+        assert_eq!(rng_for(7, &FAULTS[1], &report), rng_for(7, &FAULTS[1], &Report::default()));
+        assert_ne!(rng_for(7, &FAULTS[0], &report), rng_for(7, &FAULTS[0], &Report::default()));
+    }
 
     #[test]
     fn a_fault_that_could_not_be_judged_is_in_the_report_and_fails_it() {

@@ -13,13 +13,14 @@ use regent_core::{EngineKind, MemberId};
 
 use super::{FIRST_HEALTH, HEALTH, Options, Upgrade};
 use crate::cluster::{Source, member_of};
-use crate::workload::{FIRST_TABLE, Load, Session, Workload, prepare_table};
+use crate::verdict::{Verdict, worst};
+use crate::workload::{FIRST_TABLE, Load, Session, Workload, check_after_timeout, prepare_table};
 
 /// For one answer.
 const ANSWER: Duration = Duration::from_secs(10);
 
-/// Runs it; returns the exit status.
-pub(super) async fn run(options: &Options) -> Result<u8> {
+/// Runs the scenario.
+pub(super) async fn run(options: &Options) -> Result<Verdict> {
     let (engine, version) = (options.cluster.engine, options.from_server.as_deref().context("a version")?);
     let (older, newer) = (Source::of_version(engine, version)?, options.cluster.source()?);
     ensure!(older != newer, "{engine} {version} is the newest here: name an older one (chaos/rootfs/versions.sh --list)");
@@ -42,7 +43,7 @@ impl Upgrade {
         let writers = Workload::start(&self.targets, &self.record, Load::light())?;
         let steps = self.each_server(older, newer).await;
         let stopped = writers.stop().await;
-        steps.and(stopped)?;
+        check_after_timeout(worst(steps, stopped), &self.cluster, &self.record).await?;
         self.judge().await
     }
 

@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use regent_core::EngineKind;
+use regent_core::settings::Durability;
 use tokio::time::{Instant, sleep};
 
 use super::session::{Session, TABLE};
 use super::targets::{Target, Targets};
 use crate::checker::{MemberCheck, Presence};
+use crate::cluster::Cluster;
 use crate::record::{Outcomes, Record};
-use crate::verdict::Timeout;
+use crate::verdict::{Timeout, is_timeout, worst};
 
 /// Ids of one query.
 const CHUNK: u64 = 50_000;
@@ -29,6 +31,18 @@ pub struct Verified {
     pub presence: Presence,
     /// Whether it holds other ids than the first member that was asked.
     pub differs: bool,
+}
+
+impl Verified {
+    /// Requires that the member holds exactly the expected rows.
+    ///
+    /// # Errors
+    /// If rows are lost, invented, duplicated, or differ from those of the first member.
+    pub fn ensure_intact(&self) -> Result<()> {
+        let Presence { lost, phantom, duplicate, .. } = self.presence;
+        ensure!(lost + phantom + duplicate == 0 && !self.differs, "m{} holds wrong rows: {self:?}", self.member);
+        Ok(())
+    }
 }
 
 /// Makes the table of the writers, through whichever router answers first.
@@ -97,6 +111,28 @@ pub async fn verify(
     }
 }
 
+/// Compares the primary with the record if `outcome` is a timeout, so that a rerun cannot hide lost data.
+/// Writers may still be running. A cluster without a readable primary keeps its timeout.
+///
+/// # Errors
+/// `outcome`, or a failure if the primary lacks acknowledged rows.
+pub async fn check_after_timeout<T>(outcome: Result<T>, cluster: &Cluster, record: &Record) -> Result<T> {
+    // An asynchronous cluster is allowed to lose writes.
+    if !outcome.as_ref().is_err_and(is_timeout) || cluster.durability() == Durability::Async {
+        return outcome;
+    }
+    let read = async {
+        let view = cluster.wait_served_after(regent_core::Epoch(0), QUERY).await?;
+        let primary = view.primary.context("find the primary")?;
+        verify(&Targets::of(cluster)?, record, &[primary.0], 0, QUERY).await
+    };
+    match read.await {
+        // Only lost rows count: a write in flight has no outcome yet and would look invented.
+        Ok(verified) => worst(outcome, verified.iter().filter(|one| one.presence.lost > 0).try_for_each(Verified::ensure_intact)),
+        Err(error) => outcome.context(format!("no rows were compared ({error:#})")),
+    }
+}
+
 /// How many of the acknowledged writes with ids in `(after, until]` are missing, on the member that lacks most.
 ///
 /// # Errors
@@ -132,5 +168,20 @@ async fn check(targets: &Targets, target: &Target, outcomes: &Outcomes, after: u
             Some(last) if ids.len() as u64 == CHUNK && *last <= until => from = *last,
             _ => return Ok(check.finish()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_kind_of_wrong_row_is_caught() {
+        let passes = |presence, differs| Verified { member: 1, presence, differs }.ensure_intact().is_ok();
+        assert!(passes(Presence::default(), false));
+        assert!(!passes(Presence::default(), true));
+        assert!(!passes(Presence { lost: 1, ..Presence::default() }, false));
+        assert!(!passes(Presence { phantom: 1, ..Presence::default() }, false));
+        assert!(!passes(Presence { duplicate: 1, ..Presence::default() }, false));
     }
 }

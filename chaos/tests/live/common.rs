@@ -13,6 +13,7 @@ pub(crate) fn turn(name: &str) -> Option<File> {
         say(&format!("{name} SKIPPED: REGENT_LIVE=0"));
         return None;
     }
+    regent_testkit::journal::record_panics();
     let lock = File::create(std::env::temp_dir().join("regent-live.lock")).expect("create the lock file");
     lock.lock().expect("wait for the other live tests");
     build_the_agent();
@@ -30,16 +31,11 @@ pub(crate) fn engines() -> Vec<EngineKind> {
     all.into_iter().filter(|engine| wanted.contains(&engine.as_str())).collect()
 }
 
-/// Of several scenes that take turns by the seed, whether number `which` plays now. Without a seed all do.
-#[allow(dead_code, reason = "a test of one scene does not ask")]
-pub(crate) fn plays(name: &str, which: usize, of: usize) -> bool {
-    let seed = std::env::var("REGENT_LIVE_SEED").ok().and_then(|seed| seed.parse::<usize>().ok());
-    // By its last digit the engines take turns.
-    let plays = seed.is_none_or(|seed| seed / 2 % of == which);
-    if !plays {
-        say(&format!("{name}: another scene's turn, by the seed"));
-    }
-    plays
+/// The half of its faults, 0 or 1, to which `REGENT_LIVE_HALF` limits a test.
+#[allow(dead_code, reason = "only long tests are split")]
+pub(crate) fn half() -> Option<u8> {
+    let half = std::env::var("REGENT_LIVE_HALF").ok()?;
+    Some(half.parse().ok().filter(|half| *half < 2).expect("REGENT_LIVE_HALF is 0 or 1"))
 }
 
 /// Whether the agent's program knows this option of `regent supervise`: `REGENT_BIN` may name an old one.

@@ -4,30 +4,26 @@
 mod common;
 
 use regent_chaos::cluster::{Profile, Source};
-use regent_chaos::report::EventReport;
+use regent_chaos::report::Report;
+use regent_chaos::rerun::{CONFIRMATIONS, MAX_TIMEOUTS, settle};
 use regent_chaos::suite::{self, Options};
+use regent_chaos::verdict::Verdict;
 use regent_core::EngineKind;
 
 use common::say;
-
-/// More rounds than this that missed their deadline fail at once.
-const STUCK_MAX: usize = 2;
-/// How often in a row a round that missed its deadline must pass afterwards.
-const AGAIN: u32 = 3;
 
 /// Runs the whole suite. `REGENT_LIVE=0` skips it, `REGENT_LIVE_ONLY` and `REGENT_LIVE_SEED` choose faults and instants.
 pub(crate) fn suite(engine: EngineKind) {
     let Some(_turn) = common::turn(&format!("live suite of {engine}")) else { return };
     if let Err(error) = Source::for_this_machine(engine) {
-        say(&format!("live suite of {engine} SKIPPED: {error:#}"));
-        return;
+        return regent_testkit::skip(format!("no server of {engine}: {error:#}"));
     }
     let seed = std::env::var("REGENT_LIVE_SEED").map_or(1, |seed| seed.parse().expect("REGENT_LIVE_SEED is a number"));
     let options = Options {
         engine,
         only: std::env::var("REGENT_LIVE_ONLY").ok(),
         power: false,
-        half: half(engine, seed),
+        half: common::half().or_else(|| half(engine, seed)),
         clients: 0,
         at_work: 0,
         rate: 0,
@@ -39,22 +35,40 @@ pub(crate) fn suite(engine: EngineKind) {
         keep: false,
     };
     say(&format!("live suite of {engine}"));
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("start a runtime");
-    let report = runtime.block_on(suite::run(&options)).expect("run the suite");
-    assert_eq!(report.events.len(), playable(&options), "{engine}: a fault is in no report: {}", report.verdict());
-    let promises_kept = report.lost == 0 && report.phantom == 0 && report.double_writers == 0;
-    assert!(promises_kept, "{engine}: {}", report.verdict());
-    let stuck: Vec<&EventReport> = report.events.iter().filter(|event| event.verdict != "ok").collect();
-    assert!(stuck.len() <= STUCK_MAX, "{engine}: {}", report.verdict());
-    for event in stuck {
-        // What was lost is lost; what was late may have been the machine. It must be in time in each of these runs.
-        say(&format!("STUCK ONCE on {engine}: {}: {}\nit must now pass {AGAIN} times in a row", event.kind, event.verdict));
-        let again =
-            Options { only: Some(event.kind.clone()), half: None, repeat: AGAIN, seed: options.seed + 1, ..options.clone() };
-        let report = runtime.block_on(suite::run(&again)).expect("run the suite");
-        assert!(report.passed(), "{engine}, again: {}", report.verdict());
-        assert_eq!(report.events.len(), playable(&again), "{engine}, again: a fault is in no report");
+    let report = run(&options);
+    if report.skipped > 0 {
+        regent_testkit::skip(format!("{} faults cut networks, which needs root", report.skipped));
     }
+    let report = Report { skipped: 0, ..report };
+    match report.verdict() {
+        Verdict::TimedOut(_) => rerun_timeouts(&options, &report).assert_passed(),
+        verdict => verdict.assert_passed(),
+    }
+}
+
+fn run(options: &Options) -> Report {
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("start a runtime");
+    let report = runtime.block_on(suite::run(options)).expect("run the suite");
+    assert!(!report.passed() || report.events.len() == playable(options), "a fault is missing from the report");
+    report
+}
+
+/// Reruns each fault that timed out, alone and with the same seed. The report has no failure.
+fn rerun_timeouts(options: &Options, report: &Report) -> Verdict {
+    let late: Vec<_> = report.events.iter().filter(|event| event.verdict != "ok").collect();
+    if late.len() > MAX_TIMEOUTS {
+        return Verdict::Failed(format!("more than {MAX_TIMEOUTS} faults timed out"));
+    }
+    if late.len() as u64 != report.stuck {
+        // A timeout between two faults has ended the suite early.
+        return settle(&format!("the suite on {}", options.engine), report.verdict(), 1, || run(options).verdict());
+    }
+    let verdicts = late.iter().map(|event| {
+        let alone = Options { only: Some(event.kind.clone()), half: None, ..options.clone() };
+        let name = format!("'{}' on {}", event.kind, options.engine);
+        settle(&name, Verdict::TimedOut(event.verdict.clone()), CONFIRMATIONS, || run(&alone).verdict())
+    });
+    verdicts.fold(Verdict::Passed, Verdict::and)
 }
 
 /// With `REGENT_LIVE_TURNS` one engine plays all faults, and the others each second one; who and which, the seed says.

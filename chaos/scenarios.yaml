@@ -1,0 +1,252 @@
+# Every scenario with real servers. `make scenario NAME=site/loss ENGINE=mysql` runs one, and .ci/run draws some by its seed.
+#
+#   name     scenario or scenario/variant
+#   engines  default: all three
+#   needs    root, nodes, micromamba, ipv6; an unmet need is a skip, which fails
+#   seconds  expected duration on two cores, with debug binaries and cached servers; a run prints the actual one
+#   run      shell command, run in the checkout with $ENGINE and $SEED; its exit status is the verdict (chaos/verdict.sh)
+
+# CI must end within 60 minutes. The other 30 are for a cold build, lints, unit tests, the Kubernetes API tests and the charts.
+budget_seconds: 1800
+always: [faults]
+
+rows:
+  # Failover
+  - name: faults/odd
+    needs: [root]
+    seconds: 180
+    run: . chaos/rootfs/drawn.sh; REGENT_LIVE_HALF=0 chaos/test.sh --test live_$ENGINE -- --nocapture
+  - name: faults/even
+    needs: [root]
+    seconds: 180
+    run: . chaos/rootfs/drawn.sh; REGENT_LIVE_HALF=1 chaos/test.sh --test live_$ENGINE -- --nocapture
+  - name: checker-control
+    seconds: 60
+    run: chaos/test.sh --test live_checker -- --nocapture
+  - name: power
+    engines: [mysql, mariadb]
+    needs: [root]
+    seconds: 120
+    run: regent-chaos suite --engine $ENGINE --power --seed $SEED
+  - name: bad-days/full-pools
+    needs: [root]
+    seconds: 240
+    run: REGENT_LIVE_HALF=0 chaos/test.sh --test live_bad_days -- --nocapture
+  - name: bad-days/wrong-rows
+    needs: [root]
+    seconds: 300
+    run: REGENT_LIVE_HALF=1 chaos/test.sh --test live_bad_days -- --nocapture
+  - name: foreign-engine
+    engines: [mariadb]
+    needs: [root]
+    seconds: 420
+    run: REGENT_LIVE_HALF=0 REGENT_LIVE_ENGINES="postgres $ENGINE" chaos/test.sh --test live_bad_days -- --nocapture
+  - name: members
+    seconds: 150
+    run: chaos/test.sh --test live_members -- --nocapture
+  - name: demo
+    seconds: 90
+    run: chaos/test.sh --test live_demo -- --nocapture
+  - name: ipv6
+    engines: [mysql]
+    needs: [ipv6]
+    seconds: 60
+    run: regent-chaos demo --engine $ENGINE --ipv6 --rounds 1 --seed $SEED
+  - name: monitoring
+    seconds: 60
+    run: chaos/test.sh --test live_watched -- --nocapture
+  - name: units
+    engines: [postgres]
+    needs: [root]
+    seconds: 150
+    run: chaos/units.sh
+
+  # Security
+  - name: connection-flood
+    needs: [root]
+    seconds: 90
+    run: chaos/test.sh --test live_doors -- --nocapture
+  - name: key-rotation
+    seconds: 120
+    run: chaos/test.sh --test live_keys every_key -- --nocapture
+  - name: peers/removed
+    engines: [postgres]
+    seconds: 60
+    run: chaos/test.sh --test live_keys a_removed_member -- --nocapture
+  - name: peers/stranger
+    seconds: 60
+    run: chaos/test.sh --test live_keys who_merely_answers -- --nocapture
+  - name: peers/large-requests
+    engines: [postgres]
+    seconds: 60
+    run: chaos/test.sh --test live_keys large_requests -- --nocapture
+
+  # Upgrades. The cost of upgrade/agents includes building the oldest supported release.
+  - name: upgrade/agents
+    seconds: 360
+    run: regent-chaos upgrade --engine $ENGINE --profile slow --from dd0d4de
+  - name: upgrade/mysql-8.4
+    engines: [mysql]
+    needs: [root, micromamba]
+    seconds: 240
+    run: regent-chaos upgrade --engine $ENGINE --profile slow --from-server 8.4
+  - name: upgrade/mariadb-10.11
+    engines: [mariadb]
+    needs: [root]
+    seconds: 150
+    run: regent-chaos upgrade --engine $ENGINE --profile slow --from-server 10.11
+  - name: upgrade-data/stopped
+    engines: [postgres]
+    needs: [root]
+    seconds: 120
+    run: MEMBERS=2 chaos/upgrade-data.sh
+  - name: upgrade-data/running
+    engines: [postgres]
+    needs: [root]
+    seconds: 180
+    run: MEMBERS=2 chaos/upgrade-data.sh --running
+
+  # Backup and restore
+  - name: archive
+    needs: [root]
+    seconds: 60
+    run: chaos/test.sh --test live_archive -- --nocapture
+  - name: archive-s3
+    needs: [root, micromamba]
+    seconds: 90
+    run: chaos/archive-s3.sh
+  - name: restore/stopped
+    needs: [root]
+    seconds: 150
+    run: regent-chaos restore --engine $ENGINE --undo
+  - name: restore/running
+    needs: [root]
+    seconds: 150
+    run: regent-chaos restore --engine $ENGINE --running --undo
+  - name: restore/by-transaction
+    needs: [root]
+    seconds: 150
+    run: regent-chaos restore --engine $ENGINE --by-transaction
+  - name: restore-soak
+    needs: [root]
+    seconds: 180
+    run: regent-chaos restore-soak --engine $ENGINE --rounds 2 --seed $SEED
+
+  # Migration and change data capture
+  - name: adopt
+    needs: [root]
+    seconds: 180
+    run: regent-chaos adopt --engine $ENGINE --interrupt
+  - name: capture
+    needs: [root]
+    seconds: 180
+    run: regent-chaos capture --engine $ENGINE --rounds 2 --every 3
+  - name: move-in/same-version
+    needs: [root]
+    seconds: 150
+    run: regent-chaos move-in --engine $ENGINE --profile slow
+  - name: move-in/managed
+    engines: [mysql, mariadb]
+    needs: [root]
+    seconds: 150
+    run: regent-chaos move-in --engine $ENGINE --profile slow --managed
+  - name: move-in/by-position
+    engines: [mysql]
+    needs: [root]
+    seconds: 150
+    run: regent-chaos move-in --engine $ENGINE --profile slow --by-position
+  - name: move-in/mysql-8.4
+    engines: [mysql]
+    needs: [root, micromamba]
+    seconds: 150
+    run: regent-chaos move-in --engine $ENGINE --profile slow --from-server 8.4
+  - name: move-in/mysql-8.4-managed
+    engines: [mysql]
+    needs: [root, micromamba]
+    seconds: 150
+    run: regent-chaos move-in --engine $ENGINE --profile slow --from-server 8.4 --managed --by-position
+  - name: move-in/mariadb-10.11
+    engines: [mariadb]
+    needs: [root]
+    seconds: 150
+    run: regent-chaos move-in --engine $ENGINE --profile slow --from-server 10.11
+  - name: move-in/mariadb-10.11-managed
+    engines: [mariadb]
+    needs: [root]
+    seconds: 150
+    run: regent-chaos move-in --engine $ENGINE --profile slow --from-server 10.11 --managed
+  - name: move-in/logical
+    engines: [postgres]
+    needs: [root]
+    seconds: 240
+    run: regent-chaos move-in --engine $ENGINE --profile slow --from-server 15 --logical --interrupt --rounds 3 --seed $SEED
+
+  # Standby clusters
+  - name: site/change
+    seconds: 180
+    run: regent-chaos second-site --engine $ENGINE --profile slow --members 2 --witness --kills 1 --only change
+  - name: site/loss
+    seconds: 180
+    run: regent-chaos second-site --engine $ENGINE --profile slow --members 2 --witness --kills 1 --only loss
+  - name: site/meeting
+    seconds: 180
+    run: regent-chaos second-site --engine $ENGINE --profile slow --members 2 --witness --kills 1 --only meeting
+  - name: site/restore
+    seconds: 180
+    run: regent-chaos second-site --engine $ENGINE --profile slow --members 2 --witness --kills 1 --only restore
+
+  # Kubernetes
+  - name: kube-faults/odd
+    needs: [nodes]
+    seconds: 540
+    run: FAULTS=${FAULTS:-odd} chaos/kube/test-nodes.sh faults $ENGINE
+  - name: kube-faults/even
+    needs: [nodes]
+    seconds: 540
+    run: FAULTS=${FAULTS:-even} chaos/kube/test-nodes.sh faults $ENGINE
+  - name: kube-install/statefulset
+    engines: [postgres]
+    needs: [nodes]
+    seconds: 420
+    run: chaos/kube/test-nodes.sh statefulset $ENGINE
+  - name: kube-install/database
+    needs: [nodes]
+    seconds: 360
+    run: chaos/kube/test-nodes.sh database $ENGINE
+  - name: kube-keys
+    needs: [nodes]
+    seconds: 660
+    run: chaos/kube/rotate.sh --engine $ENGINE
+  - name: kube-backups
+    needs: [nodes, micromamba]
+    seconds: 720
+    run: chaos/kube/test-backups.sh --engine $ENGINE
+  - name: kube-restore
+    needs: [nodes, micromamba]
+    seconds: 360
+    run: chaos/kube/test-restore.sh --engine $ENGINE
+  - name: kube-move-in
+    needs: [nodes, micromamba]
+    seconds: 420
+    run: chaos/kube/test-move-in.sh --engine $ENGINE
+  - name: kube-objects
+    needs: [nodes, micromamba]
+    seconds: 780
+    run: chaos/kube/test-objects.sh --engine $ENGINE
+  - name: kube-days
+    needs: [nodes, micromamba]
+    seconds: 780
+    run: chaos/kube/test-days.sh --engine $ENGINE
+  - name: kube-growth
+    needs: [nodes, micromamba]
+    seconds: 780
+    run: chaos/kube/test-growth.sh --engine $ENGINE
+  - name: kube-snapshots
+    needs: [nodes, micromamba]
+    seconds: 780
+    run: chaos/kube/test-snapshots.sh --engine $ENGINE
+  - name: kube-upgrade
+    engines: [postgres]
+    needs: [nodes, micromamba]
+    seconds: 780
+    run: chaos/kube/test-upgrade.sh

@@ -1,0 +1,82 @@
+//! The row checker of the migration and standby cluster scenarios.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Instant;
+
+use anyhow::{Result, bail, ensure};
+
+/// The query whose result [`Ledger::check`] takes.
+pub(super) const ROW_COUNTS: &str = "SELECT writer, number, count(*) FROM moved GROUP BY writer, number";
+
+/// A writer and its sequence number.
+type Key = (u32, u32);
+
+/// The outcome of every write, as its client saw it.
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    /// Acknowledged rows, and when each was sent.
+    pub(super) acknowledged: BTreeMap<Key, Instant>,
+    /// Rows whose write returned an error. They may or may not be committed.
+    pub(super) unknown: BTreeSet<Key>,
+}
+
+impl Ledger {
+    /// Requires that no row is duplicated, invented or lost. Rows sent during `may_lose` may be lost, and their count is returned.
+    pub(super) fn check(&self, row_counts: &[String], may_lose: Option<Range<Instant>>) -> Result<usize> {
+        ensure!(!self.acknowledged.is_empty(), "no write was acknowledged, so nothing can be checked");
+        let mut missing = self.acknowledged.clone();
+        for row in row_counts {
+            let numbers: Vec<u32> = row.split(" | ").map(str::parse).collect::<Result<_, _>>()?;
+            let [writer, number, count] = numbers[..] else { bail!("malformed row: {row}") };
+            let key = (writer, number);
+            ensure!(count == 1, "row {key:?} exists {count} times");
+            ensure!(missing.remove(&key).is_some() || self.unknown.contains(&key), "row {key:?} was never written");
+        }
+        let total = missing.len();
+        missing.retain(|_, sent| may_lose.as_ref().is_none_or(|window| !window.contains(sent)));
+        ensure!(missing.is_empty(), "{} acknowledged rows are lost, first {:?}", missing.len(), missing.keys().next());
+        Ok(total)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// Rows 1 to 3 were acknowledged, each sent at the second of its number. The outcome of row 4 is unknown.
+    fn check(held: &[u32], may_lose: Option<Range<u32>>) -> Result<usize> {
+        let start = Instant::now();
+        let at = |second: u32| start + Duration::from_secs(second.into());
+        let ledger = Ledger { acknowledged: (1..=3).map(|number| ((1, number), at(number))).collect(), unknown: [(1, 4)].into() };
+        let rows: Vec<String> = held.chunk_by(u32::eq).map(|same| format!("1 | {} | {}", same[0], same.len())).collect();
+        ledger.check(&rows, may_lose.map(|window| at(window.start)..at(window.end)))
+    }
+
+    #[test]
+    fn a_row_of_unknown_outcome_may_exist_or_not() {
+        assert_eq!(check(&[1, 2, 3], None).ok(), Some(0));
+        assert_eq!(check(&[1, 2, 3, 4], None).ok(), Some(0));
+    }
+
+    #[test]
+    fn lost_duplicated_and_invented_rows_are_caught() {
+        for held in [&[1, 3][..], &[1, 2, 2, 3], &[1, 2, 3, 9], &[]] {
+            assert!(check(held, None).is_err(), "{held:?}");
+        }
+    }
+
+    #[test]
+    fn a_lost_site_may_lose_only_its_last_rows() {
+        assert_eq!(check(&[1, 3], Some(2..3)).ok(), Some(1));
+        assert!(check(&[2, 3], Some(2..3)).is_err(), "a row from long before the loss");
+        assert!(check(&[1, 2], Some(2..3)).is_err(), "a row of the promoted site");
+    }
+
+    #[test]
+    fn a_run_without_writes_proves_nothing() {
+        assert!(Ledger::default().check(&[], None).is_err());
+    }
+}

@@ -1,0 +1,52 @@
+//! The policy for timeouts and skips, shared by tests, faults and scenarios.
+
+use std::fs::File;
+use std::io::Write as _;
+
+use anyhow::{Context as _, Result};
+
+use crate::verdict::Verdict;
+
+/// How often in a row a single test or fault must pass after a timeout.
+pub const CONFIRMATIONS: u32 = 3;
+/// More timeouts than this in one test executable are not explained by a slow machine.
+pub const MAX_TIMEOUTS: usize = 3;
+
+/// Turns the `first` verdict of `name` into a pass or a failure.
+///
+/// After a timeout, `rerun` must pass `confirmations` times in a row. A skip fails unless `REGENT_ALLOW_SKIPS=1` is set.
+/// The result is never a timeout, so nested runners do not multiply reruns.
+pub fn settle(name: &str, first: Verdict, confirmations: u32, mut rerun: impl FnMut() -> Verdict) -> Verdict {
+    match first {
+        Verdict::Passed => Verdict::Passed,
+        Verdict::Failed(message) => Verdict::Failed(format!("{name}: {message}")),
+        Verdict::Skipped(reason) => settle_skip(name, &reason),
+        Verdict::TimedOut(message) => {
+            let message = message.lines().next().unwrap_or_default();
+            for run in 1..=confirmations {
+                println!("\n{name} timed out ({message}). Rerun {run} of {confirmations}, with the same seed.");
+                let verdict = rerun();
+                if verdict != Verdict::Passed {
+                    return Verdict::Failed(format!("{name}, rerun {run} after a timeout: {verdict}"));
+                }
+            }
+            Verdict::of(add_to_summary(&format!("UNSTABLE: {name} passed after a timeout: {message}")))
+        }
+    }
+}
+
+/// Fails a skip unless `REGENT_ALLOW_SKIPS=1` is set.
+pub fn settle_skip(name: &str, reason: &str) -> Verdict {
+    if std::env::var_os("REGENT_ALLOW_SKIPS").is_some_and(|value| value == "1") {
+        return Verdict::of(add_to_summary(&format!("SKIPPED: {name}: {reason}")));
+    }
+    Verdict::Failed(format!("{name} was skipped: {reason}. Set REGENT_ALLOW_SKIPS=1 to accept skips on this machine."))
+}
+
+/// Prints the line, and appends it to the file that the outermost script prints at its end.
+fn add_to_summary(line: &str) -> Result<()> {
+    println!("{line}");
+    let Some(path) = std::env::var_os("REGENT_SUMMARY") else { return Ok(()) };
+    let file = File::options().create(true).append(true).open(&path);
+    file.and_then(|mut file| writeln!(file, "{line}")).with_context(|| format!("append to {}", path.display()))
+}

@@ -1,0 +1,99 @@
+//! The table lists every scenario, and CI's rotation reaches all of it within the budget.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use regent_chaos::scenario::plan::{plan, seconds};
+use regent_chaos::scenario::table::{self, Case, Table};
+
+const SEEDS: u64 = 2000;
+
+/// Executable scripts that are not rows. They provision, measure, or are a step of a scenario or of `make test-kube`.
+const OTHER_SCRIPTS: &str = "deny install prepare programs red retry scenario test versions \
+    kube/apart kube/apiserver kube/build kube/check kube/control-plane kube/csi kube/demo kube/down kube/image kube/images \
+    kube/inside kube/kube-proxy kube/lost-secret kube/many kube/network kube/node kube/node-init kube/test kube/token \
+    kube/turn kube/up kube/volumes";
+
+fn table() -> Table {
+    Table::read(Path::new(table::PATH)).expect("read the table")
+}
+
+/// The words of each case's command.
+fn commands() -> Vec<Vec<String>> {
+    let words = |case: Case<'_>| case.row.run.replace("$ENGINE", case.engine.as_str()).split(' ').map(str::to_owned).collect();
+    table().cases().map(words).collect()
+}
+
+/// The files in a directory of `chaos/` that end in `suffix`, by name without it.
+fn files(directory: &str, suffix: &str) -> BTreeMap<String, PathBuf> {
+    let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(directory)).expect("list the directory");
+    let named = |entry: fs::DirEntry| Some((entry.file_name().to_str()?.strip_suffix(suffix)?.to_owned(), entry.path()));
+    entries.flatten().filter_map(named).collect()
+}
+
+#[test]
+fn every_variant_runs_on_each_of_its_engines_for_one_seed_in_a_hundred() {
+    let table = table();
+    let planned: Vec<_> = (0..SEEDS).flat_map(|seed| plan(&table, seed)).collect();
+    for case in table.cases() {
+        let runs = planned.iter().filter(|other| **other == case).count();
+        assert!(runs as u64 * 100 >= SEEDS, "{case} runs for {runs} of {SEEDS} seeds");
+    }
+}
+
+#[test]
+fn every_plan_fits_the_budget_and_has_faults_on_all_engines() {
+    let table = table();
+    for seed in 0..SEEDS {
+        let plan = plan(&table, seed);
+        assert!(seconds(&plan) <= table.budget_seconds, "seed {seed} needs {} s", seconds(&plan));
+        let engines: BTreeSet<_> =
+            plan.iter().filter(|case| case.row.scenario() == "faults").map(|case| case.engine.as_str()).collect();
+        assert_eq!(engines.len(), 3, "seed {seed}");
+    }
+}
+
+#[test]
+fn the_seed_determines_the_plan() {
+    let table = table();
+    assert_eq!(plan(&table, 7), plan(&table, 7));
+    assert_ne!(plan(&table, 7), plan(&table, 8));
+}
+
+#[test]
+fn every_row_has_a_unique_name_an_engine_and_a_cost() {
+    let mut names = BTreeSet::new();
+    for row in table().rows {
+        assert!(names.insert(row.name.clone()) && !row.engines.is_empty() && row.seconds > 0, "{row:?}");
+    }
+}
+
+#[test]
+fn every_live_test_is_in_the_table() {
+    let commands = commands();
+    for (name, path) in files("tests", ".rs").into_iter().filter(|(name, _)| name.starts_with("live_")) {
+        // The word after the file's name is a filter, or `--` for all tests.
+        let pairs = commands.iter().flat_map(|words| words.windows(2));
+        let filters: Vec<&str> = pairs.filter(|pair| pair[0] == name).map(|pair| pair[1].trim_start_matches("--")).collect();
+        assert!(!filters.is_empty(), "{name} has no row in scenarios.yaml");
+        let source = fs::read_to_string(path).expect("read the test");
+        for test in source.split("test]\n").skip(1).filter_map(|rest| rest.lines().next()) {
+            assert!(filters.iter().any(|filter| test.contains(filter)), "no row runs {name}: {test}");
+        }
+    }
+}
+
+#[test]
+fn every_scenario_script_is_in_the_table() {
+    let words = commands().concat();
+    for directory in ["", "kube/"] {
+        for (name, path) in files(directory, ".sh") {
+            let name = format!("{directory}{name}");
+            let is_library = fs::metadata(path).expect("read the file mode").permissions().mode() & 0o100 == 0;
+            let is_known = words.contains(&format!("chaos/{name}.sh")) || OTHER_SCRIPTS.split(' ').any(|other| other == name);
+            assert!(is_library || is_known, "add chaos/{name}.sh to scenarios.yaml or to OTHER_SCRIPTS");
+        }
+    }
+}

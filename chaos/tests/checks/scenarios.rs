@@ -1,0 +1,34 @@
+//! The runner behind `make scenario`, on a table with one shell scenario.
+
+use serde_json::json;
+
+use crate::{Outcome, run_chaos};
+
+/// Runs `name` from a table whose only row executes `first` in its first run and `later` in the others.
+fn run(name: &str, first: &str, later: &str) -> Outcome {
+    let script = format!(". chaos/verdict.sh; echo $SEED >>$RUNS; if [ $(wc -l <$RUNS) = 1 ]; then {first}; else {later}; fi; :");
+    let table = json!({ "budget_seconds": 1, "rows": [{ "name": "site/loss", "seconds": 1, "run": script }] });
+    let file = tempfile::NamedTempFile::new().expect("create the table");
+    std::fs::write(&file, table.to_string()).expect("write the table");
+    run_chaos(&["scenario", name, "--engine=mysql", "--seed=7", &format!("--table={}", file.path().display())], &[])
+}
+
+#[test]
+fn a_timeout_is_rerun_once_with_the_same_seed_and_listed() {
+    let outcome = run("site", "timed_out 'a primary'", "true");
+    assert!(outcome.passed && outcome.summary.starts_with("UNSTABLE: site/loss on mysql"), "{outcome:?}");
+    assert_eq!(outcome.seeds, ["7"; 2]);
+    run("site", "timed_out 'a primary'", "timed_out 'a primary'").assert_failed_after(2);
+}
+
+#[test]
+fn anything_else_fails_at_once() {
+    for first in ["false", "exit 124", "kill $$", "skip 'no root'"] {
+        run("site/loss", first, "true").assert_failed_after(1);
+    }
+}
+
+#[test]
+fn an_unknown_name_fails() {
+    run("site/los", "true", "true").assert_failed_after(0);
+}
