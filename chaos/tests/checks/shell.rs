@@ -41,7 +41,7 @@ fn the_writer_fails_if_it_has_nothing_to_compare() {
 #[test]
 fn no_answer_is_a_timeout_and_a_wrong_answer_is_a_failure() {
     assert_eq!(run("within 0 rows prints 4 echo 4"), Verdict::Passed);
-    assert!(matches!(run("within 0 rows prints 4 false"), Verdict::TimedOut(_)));
+    assert!(matches!(run("rm writing; within 0 rows prints 4 false"), Verdict::TimedOut(_)));
     assert_fails("within 0 rows prints 4 echo 3", "expected '4', got '3'");
     assert_fails("once() { rm writing && echo 3; }; within 2 rows prints 4 once", "wrong answer");
 }
