@@ -20,9 +20,13 @@ pub mod kube;
 pub mod options;
 pub mod record;
 pub mod report;
+pub mod rerun;
 pub mod restore;
+pub mod scenario;
 pub mod suite;
+pub mod test_runner;
 pub mod upgrade;
+pub mod verdict;
 pub mod workload;
 
 pub use cluster::{Account, Builder, Cluster, CrashLoop, Direction, Isolation, Killed, Member, Part, Ports, Profile, Source};

@@ -11,6 +11,7 @@ use regent_core::view::{ClusterView, MemberView};
 use tokio::time::sleep;
 
 use super::{HEALTH, STORED, Scene, say};
+use crate::ensure_in_time;
 
 /// What its agent says then.
 const EXCHANGES: &str = "the data are exchanged";
@@ -50,7 +51,8 @@ impl Scene {
             if told.doing == EXCHANGES {
                 break;
             }
-            ensure!(!told.over && Instant::now() < until, "the data were never exchanged: {told:?}");
+            ensure!(!told.over, "the data were never exchanged: {told:?}");
+            ensure_in_time!(Instant::now() < until, "the exchange has not begun: {told:?}");
             sleep(LOOK).await;
         }
         sleep(AGREED).await;

@@ -18,8 +18,10 @@ use super::archives::{Archives, Place};
 use super::scratch::{Scratch, regent};
 use super::{AGAIN, HEALTH, STORED};
 use crate::cluster::Cluster;
+use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 use crate::record::{Outcome, Record};
+use crate::verdict::Verdict;
 use crate::workload::{FIRST_TABLE, Load, Session, Targets, Workload, prepare_table};
 
 /// How often the log is stored unless somebody says otherwise, s.
@@ -49,7 +51,7 @@ pub struct Options {
 ///
 /// # Errors
 /// The cluster or the restore failed.
-pub async fn run(options: &Options) -> Result<u8> {
+pub async fn run(options: &Options) -> Result<Verdict> {
     let cluster = options.cluster.builder()?.start().await.context("start the cluster")?;
     let measured = measure(&cluster, options).await;
     cluster.conclude(measured).await
@@ -65,7 +67,7 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
     let settings = cluster.settings_file(cluster.databases().next().context("a member")?.id)?;
     let (began, until) = (Instant::now(), Instant::now() + STORED * 5);
     while !regent(cluster, &settings, &["restore", "--dry-run", "--latest"]).await?.1.contains("MiB, tried out") {
-        ensure!(Instant::now() < until, "no backup after {:?}", STORED * 5);
+        ensure_in_time!(Instant::now() < until, "no backup after {:?}", STORED * 5);
         sleep(AGAIN).await;
     }
     println!("{:.0} s until {} MiB were backed up and tried out", began.elapsed().as_secs_f64(), options.mib);
@@ -133,7 +135,7 @@ async fn settled(cluster: &Cluster) -> Result<()> {
         if rests && !now.bases.is_empty() && now.doing.is_empty() {
             return Ok(());
         }
-        ensure!(Instant::now() < until, "the store does not come to rest");
+        ensure_in_time!(Instant::now() < until, "the store does not come to rest");
         sleep(Duration::from_secs(INTERVAL + 1)).await;
     }
 }
@@ -142,7 +144,7 @@ async fn settled(cluster: &Cluster) -> Result<()> {
 async fn just_before_the_next_round(cluster: &Cluster) -> Result<()> {
     let (before, until) = (told(cluster).await?.stored_ms, Instant::now() + STORED);
     while told(cluster).await?.stored_ms == before {
-        ensure!(Instant::now() < until, "no log is stored for {STORED:?}");
+        ensure_in_time!(Instant::now() < until, "no log is stored for {STORED:?}");
         sleep(Duration::from_millis(20)).await;
     }
     let stored = Duration::from_millis(told(cluster).await?.stored_ms.context("an instant")?);
