@@ -5,6 +5,7 @@
 //! its server and end.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -108,6 +109,7 @@ impl Disk {
     /// Opens or creates the file and starts its thread. Blocks.
     pub(crate) fn open(path: &Path) -> Result<(Self, Contents), DiskError> {
         let unusable = |reason: String| DiskError::Unusable { path: path.to_owned(), reason };
+        create_if_missing(path).map_err(|error| unusable(error.to_string()))?;
         let database = match redb::Builder::new().set_cache_size(CACHE).create(path) {
             Ok(database) => database,
             Err(redb::DatabaseError::DatabaseAlreadyOpen) => return Err(DiskError::InUse(path.to_owned())),
@@ -184,6 +186,26 @@ impl Disk {
     async fn slot(&self) -> io::Result<OwnedSemaphorePermit> {
         Arc::clone(&self.slots).acquire_owned().await.map_err(|_| closed())
     }
+}
+
+/// Creates the file under a temporary name and renames it.
+/// redb writes its magic number last, and never opens a file whose creation was interrupted before that.
+fn create_if_missing(path: &Path) -> Result<(), redb::Error> {
+    if path.try_exists()? {
+        return Ok(());
+    }
+    let directory = File::open(path.with_file_name("."))?;
+    let new = path.with_added_extension("new");
+    // A second agent must not replace the file that the first one has just opened.
+    directory.lock()?;
+    if !path.try_exists()? {
+        // Empties what an interrupted attempt has left.
+        File::create(&new)?;
+        drop(redb::Builder::new().set_cache_size(CACHE).create(&new)?);
+        std::fs::rename(&new, path)?;
+        directory.sync_all()?;
+    }
+    Ok(())
 }
 
 fn closed() -> io::Error {

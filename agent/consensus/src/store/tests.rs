@@ -94,6 +94,18 @@ async fn the_storage_suite_of_openraft_passes() {
 }
 
 #[test]
+fn an_interrupted_creation_is_repeated_but_a_damaged_log_is_never_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, unfinished) = (dir.path().join("raft.redb"), dir.path().join("raft.redb.new"));
+    std::fs::write(&unfinished, [0; 4096]).unwrap();
+    Disk::open(&path).unwrap().0.close();
+    assert!(!unfinished.exists());
+
+    std::fs::write(&path, [0; 4096]).unwrap();
+    assert!(matches!(Disk::open(&path), Err(DiskError::Unusable { .. })));
+}
+
+#[test]
 fn a_second_opener_of_the_same_directory_is_told_so() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("raft.redb");
