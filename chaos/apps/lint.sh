@@ -1,0 +1,20 @@
+#!/usr/bin/env bash
+# Checks formatting, lints and types of the stock clients. Writes nothing into the checkout.
+set -euo pipefail
+cd "$(dirname "$0")"
+cache=$(./install.sh java python go lint)
+tools=$cache/lint
+
+shellcheck ./*.sh
+
+"$tools/venv/bin/ruff" format --quiet --no-cache --config lint/ruff.toml --diff python
+"$tools/venv/bin/ruff" check --quiet --no-cache --config lint/ruff.toml python
+"$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --python-executable "$cache/python/venv/bin/python" python
+
+unformatted=$(gofmt -l go)
+[ -z "$unformatted" ] || { echo "lint: run gofmt -w on $unformatted" >&2; exit 1; }
+go -C go vet .
+
+"$tools/node_modules/.bin/eslint" --config "$tools/eslint.config.js" --max-warnings 0 node
+
+javac -Xlint:all -Werror -cp "$cache/java/lib/*" -d "$tools/classes" java/Client.java
