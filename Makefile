@@ -50,6 +50,16 @@ soak: ROUNDS = 500
 soak: build ## the same for hours: ROUNDS=500, a line a round, REPORT=file.json at the end
 	@$(CHAOS) soak $(OPTIONS)
 
+.PHONY: apps-demo kube-apps-demo
+APPS_OPTIONS = --engine $(ENGINE) --rounds $(ROUNDS) $(if $(FAULTS),--faults $(FAULTS)) $(if $(REPORT),--report $(REPORT)) $(ARGS)
+
+apps-demo kube-apps-demo: ROUNDS = 1
+apps-demo: build ## run stock connection pools through ROUNDS=1 of switchover, crash, frozen server, rolling restart and node loss (root)
+	@$(CHAOS) apps --profile $(PROFILE) $(APPS_OPTIONS)
+
+kube-apps-demo: build ## the same through the primary Service of a real Kubernetes (root)
+	@chaos/kube/demo.sh --apps --name $(KUBE) $(APPS_OPTIONS)
+
 power: ROUNDS = 1
 power: build ## cut the power of members that acknowledge from memory, ROUNDS=1 of each kind (root; ENGINE=mysql|mariadb)
 	@$(CHAOS) suite --power --engine $(ENGINE) --profile $(PROFILE) --repeat $(ROUNDS) $(if $(REPORT),--report $(REPORT)) $(if $(SEED),--seed $(SEED)) $(ARGS)

@@ -10,14 +10,16 @@
 # With --manifest the objects of that file are made instead of the chart's; a StatefulSet 'demo' must be among them.
 # With --database it is an object of kind Database, and Regent's controllers are killed at random instants all the while.
 # With --elsewhere the faults are carried out as on anybody's Kubernetes: by the API and by given switches, not by this machine's processes.
+# With --apps it runs stock connection pools through the primary Service, and other options go to `regent-chaos apps`.
 set -euo pipefail
-engine=postgres keep='' manifest='' database='' elsewhere='' rest=()
+engine=postgres keep='' manifest='' database='' elsewhere='' apps='' rest=()
 while [ $# -gt 0 ]; do
   case $1 in
     --engine) engine=${2:?--engine needs one of mysql, mariadb, postgres}; shift 2 ;;
     --name) name=${2:?--name needs a name}; shift 2 ;;
     --manifest) manifest=${2:?--manifest needs a file}; shift 2 ;;
     --database) database=yes; shift ;;
+    --apps) apps=yes; shift ;;
     --keep) keep=yes; shift ;;
     --elsewhere) elsewhere=yes; shift ;;
     -h|--help) sed -n '2,/^set/{s/^# \{0,1\}//;/^set/d;p}' "$0"; exit 0 ;;
@@ -107,6 +109,10 @@ fi
 # The controller makes what the members need, the Service among it.
 made() { kubectl -n "$space" get service/demo-primary secret/demo-regent; }
 [ -n "$database" ] || await 300 "the controller to make Service demo-primary (kubectl -n $system logs deployment/regent)" kube-apiserver made
+if [ -n "$apps" ]; then
+  "$chaos" apps --kubernetes --engine "$engine" "${rest[@]}"
+  exit
+fi
 if [ -n "$elsewhere" ]; then
   # A kubeconfig that does not lie beside this cluster's settings.
   mkdir -p "$state/elsewhere"

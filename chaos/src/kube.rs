@@ -7,6 +7,7 @@
 //! ```
 
 mod addresses;
+mod apps;
 mod arrivals;
 mod consent;
 mod controllers;
@@ -32,6 +33,7 @@ use std::time::Duration;
 
 use regent_core::EngineKind;
 
+pub(crate) use apps::Kubernetes;
 pub use demo::run;
 pub use fault::{Fault, Faults};
 

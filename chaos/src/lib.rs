@@ -9,6 +9,7 @@
 //! ```
 
 pub mod adopt;
+pub mod apps;
 pub mod background;
 pub mod capture;
 pub mod checker;

@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use regent_chaos::options::ClusterOptions;
 use regent_chaos::verdict::Verdict;
 use regent_chaos::workload::CancelledWaits;
-use regent_chaos::{adopt, background, capture, demo, kube, restore, scenario, suite, test_runner, upgrade};
+use regent_chaos::{adopt, apps, background, capture, demo, kube, restore, scenario, suite, test_runner, upgrade};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
@@ -27,6 +27,8 @@ enum Command {
     Soak(demo::Options),
     /// Breaks a cluster in every way of the catalogue, and judges what clients were told.
     Suite(suite::Options),
+    /// Runs stock connection pools through faults, and checks that they recover and lose nothing.
+    Apps(apps::Options),
     /// Upgrades a cluster of an older commit's programs under load.
     Upgrade(upgrade::Options),
     /// Loses a table, and brings the cluster back to the instant before.
@@ -67,6 +69,7 @@ async fn main() -> ExitCode {
     let result = match Program::parse().command {
         Command::Demo(options) | Command::Soak(options) => demo::run(options).await,
         Command::Suite(options) => suite::run(&options).await.map(|report| report.verdict()),
+        Command::Apps(options) => apps::run(&options).await,
         Command::Upgrade(options) => upgrade::run(&options).await,
         Command::Restore(options) => restore::run(&options).await,
         Command::RestoreSoak(options) => restore::soak::run(&options).await,

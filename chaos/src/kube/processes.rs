@@ -45,6 +45,15 @@ pub(super) fn kill(victim: Victim, uid: &str) -> Result<()> {
     kill_process(Pid::from_raw(id).context("use its number")?, Signal::KILL).with_context(|| format!("kill process {id}"))
 }
 
+/// Sends SIGSTOP to every process of the server in the pod with this uid.
+pub(super) fn freeze_server(engine: EngineKind, uid: &str) -> Result<()> {
+    let server = numbers().filter(|id| of_pod(*id, uid)).filter_map(Process::of).filter(|one| one.name == program(engine));
+    // A backend can exit between the listing and the signal.
+    let frozen = server.filter_map(|one| kill_process(Pid::from_raw(one.id)?, Signal::STOP).ok()).count();
+    anyhow::ensure!(frozen > 0, "pod {uid} has no running server on this machine");
+    Ok(())
+}
+
 /// Kills the server by a shell in its own container: where the pod's node is another machine.
 pub(super) async fn kill_inside(setting: &Setting, pod: &str) -> Result<()> {
     let script = format!("{} kill -9 $best", find_server(setting.engine));

@@ -1,0 +1,141 @@
+//! Runs stock connection pools (`chaos/apps`) through faults, and checks that they recover and lose nothing.
+//!
+//! The writer of the other scenarios reconnects after any error. Real pools keep a connection until it breaks, so only they
+//! reveal a session that stays on a former primary.
+
+mod client;
+mod hosts;
+mod measure;
+mod options;
+mod platform;
+mod pool;
+mod process;
+mod proxies;
+mod report;
+mod request;
+mod round;
+mod rows;
+mod service;
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use regent_core::Epoch;
+
+pub use options::Options;
+pub(crate) use options::{Fault, Route};
+pub(crate) use platform::{DEADLINE, Platform};
+
+use crate::cluster::Scratch;
+use crate::kube::Kubernetes;
+use crate::report::{Conditions, write_json};
+use crate::verdict::Verdict;
+use crate::workload::{Load, Targets, server_version};
+use hosts::Hosts;
+use pool::Launcher;
+use report::Report;
+use round::Round;
+use rows::Table;
+
+/// Runs the scenario and prints its results.
+///
+/// # Errors
+/// If the options contradict each other, the clients or the cluster do not start, or the rows cannot be read.
+pub async fn run(options: &Options) -> Result<Verdict> {
+    options.check()?;
+    if !rustix::process::geteuid().is_root() {
+        return Ok(Verdict::Skipped("the network namespaces of this scenario need root".into()));
+    }
+    let programs = client::install(&options.clients())?;
+    let scratch = Scratch::new()?;
+    if options.kubernetes {
+        let kubernetes = Kubernetes::find(options.engine).await?;
+        return run_on(&kubernetes, options, &programs, &scratch).await;
+    }
+    let hosts = Hosts::start(options, &scratch).await?;
+    run_on(&hosts, options, &programs, &scratch).await
+}
+
+async fn run_on(platform: &impl Platform, options: &Options, programs: &Path, scratch: &Scratch) -> Result<Verdict> {
+    let view = platform.wait_healthy().await?;
+    let targets = platform.targets().await?;
+    Table::open(&targets, &view).await?.recreate().await?;
+    let conditions = conditions(platform, &targets).await;
+    println!("{} with a lease of {} ms", conditions.server, conditions.lease_ms);
+
+    let mut rounds = Vec::new();
+    let played = play(platform, options, Launcher::new(programs, scratch, &targets), &mut rounds).await;
+    let played = Verdict::of(played);
+    // The rows are checked after a failed round too, so that a timeout cannot hide a lost write.
+    let report = match check_rows(platform, &rounds).await {
+        Ok(report) => report,
+        Err(error) => return Ok(Verdict::Failed(format!("cannot check the rows: {error:#} (rounds: {played})"))),
+    };
+    println!("{report}");
+    let mut checks = vec![("every pool recovers", played), ("no acknowledged write is lost", report.data_verdict())];
+    if !options.no_time_limits {
+        checks.push(("a switchover answers every commit", report.commit_verdict()));
+        checks.push(("recovery is in time", report.recovery_verdict()));
+    }
+    let mut verdict = Verdict::Passed;
+    for (name, check) in checks {
+        println!("{name}: {check}");
+        verdict = verdict.and(check);
+    }
+    if let Some(path) = &options.report {
+        let json = serde_json::json!({
+            "engine": options.engine,
+            "kubernetes": options.kubernetes,
+            "conditions": conditions,
+            "verdict": verdict.to_string(),
+            "results": report,
+        });
+        write_json(&json, path)?;
+    }
+    Ok(verdict)
+}
+
+/// Driver timeouts could hide a session that Regent fails to close. Only node loss runs with them, in pools of its own.
+async fn play(platform: &impl Platform, options: &Options, mut launcher: Launcher<'_>, rounds: &mut Vec<Round>) -> Result<()> {
+    for timeouts in [false, true] {
+        let faults: Vec<Fault> = options.faults().into_iter().filter(|fault| (*fault == Fault::NodeLoss) == timeouts).collect();
+        if faults.is_empty() {
+            continue;
+        }
+        let mut pools = launcher.start(&options.clients(), &platform.endpoints(), timeouts)?;
+        pool::wait_steady(&mut pools, DEADLINE).await.context("start the clients")?;
+        for number in 1..=options.rounds {
+            for fault in &faults {
+                let (round, result) = Round::play(*fault, number, platform, &mut pools).await;
+                println!("{round}");
+                rounds.push(round);
+                result.with_context(|| format!("{fault}, round {number}"))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn check_rows(platform: &impl Platform, rounds: &[Round]) -> Result<Report> {
+    let view = platform.wait_primary_after(Epoch(0)).await?;
+    let mut table = Table::open(&platform.targets().await?, &view).await?;
+    let report = Report::new(rounds, &table.ids().await?);
+
+    // The negative control: the same check must notice a row that is really gone.
+    let acknowledged = rounds.iter().flat_map(|round| &round.pools).flat_map(|(_, requests)| requests).find(|one| one.committed);
+    if let Some(request) = acknowledged {
+        table.delete(request.id).await?;
+        let control = Report::new(rounds, &table.ids().await?);
+        ensure!(matches!(control.data_verdict(), Verdict::Failed(_)), "the check missed deleted row {}", request.id);
+    }
+    Ok(report)
+}
+
+async fn conditions(platform: &impl Platform, targets: &Targets) -> Conditions {
+    let load = Load { writers: request::WORKERS, spacing: request::SPACING, ..Load::light() };
+    Conditions {
+        server: server_version(targets).await.unwrap_or_default(),
+        members: targets.members.len(),
+        ..Conditions::here().with(platform.settings(), load, 0)
+    }
+}

@@ -1,0 +1,40 @@
+//! Installation and command lines of the client programs.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, Result};
+
+use super::options::Client;
+use super::process::Process;
+use crate::cluster::run_shown;
+
+/// Builds the clients unless they are cached, and returns their directory.
+pub(super) fn install(clients: &[Client]) -> Result<PathBuf> {
+    let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/apps/install.sh"));
+    command.args(clients.iter().map(|client| language(*client)));
+    Ok(run_shown(command).context("install the stock clients")?.trim().into())
+}
+
+pub(super) fn command(client: Client, programs: &Path) -> Command {
+    let dir = programs.join(language(client));
+    let (program, arguments): (PathBuf, &[&str]) = match client {
+        // The optimizing compiler and a parallel collector would take CPU time from the servers.
+        Client::Hikari => ("java".into(), &["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", ".:lib/*", "Client"]),
+        Client::Sqlalchemy => (dir.join("venv/bin/python"), &["client.py"]),
+        Client::Node | Client::Pgbouncer => ("node".into(), &["client.js"]),
+        Client::Go => (dir.join("client"), &[]),
+    };
+    let mut command = Process::command(program);
+    command.args(arguments).current_dir(dir);
+    command
+}
+
+fn language(client: Client) -> &'static str {
+    match client {
+        Client::Hikari => "java",
+        Client::Sqlalchemy => "python",
+        Client::Node | Client::Pgbouncer => "node",
+        Client::Go => "go",
+    }
+}

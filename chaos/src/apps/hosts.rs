@@ -1,0 +1,107 @@
+//! The scenario on hosts: three database members and a witness, each in its own network namespace.
+//!
+//! A router stops with its member, and not every driver accepts a list of hosts. Clients therefore use the router of the
+//! witness, which stands for the application's host and is never stopped.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use regent_core::view::ClusterView;
+use regent_core::{Epoch, MemberId, Settings};
+
+use super::proxies::{self, Proxy};
+use super::service::Service;
+use super::{DEADLINE, Fault, Options, Platform, Route};
+use crate::cluster::{Cluster, Isolation, Part, Scratch};
+use crate::ensure_in_time;
+use crate::suite::switch_over;
+use crate::workload::Targets;
+
+const POLL: Duration = Duration::from_millis(100);
+
+pub(super) struct Hosts {
+    routes: Vec<Route>,
+    router: SocketAddr,
+    haproxy: Proxy,
+    service: Service,
+    cluster: Cluster,
+}
+
+impl Hosts {
+    pub(super) async fn start(options: &Options, scratch: &Scratch) -> Result<Self> {
+        println!("Starting three {} members and a witness", options.engine);
+        let builder = Cluster::builder(options.engine).profile(options.profile).witness(true).isolation(Isolation::Namespaces);
+        let cluster = builder.keep(options.keep).start().await?;
+        let witness = cluster.members().iter().find(|member| member.witness).context("find the witness")?;
+        let router = SocketAddr::new(witness.host, witness.ports.read_write);
+        let service = Service::start(&cluster, witness)?;
+        let mut haproxy = proxies::haproxy(&cluster, scratch)?;
+        cluster.wait_healthy(DEADLINE).await?;
+        haproxy.process.ensure_running()?;
+        Ok(Self { routes: options.routes(), router, haproxy, service, cluster })
+    }
+
+    async fn rolling_restart(&self, primary: MemberId) -> Result<()> {
+        let replicas = self.cluster.databases().map(|member| member.id).filter(|id| *id != primary);
+        for id in replicas.chain([primary]) {
+            self.cluster.terminate_member(id, DEADLINE).await?;
+            self.cluster.start_member(id)?;
+            self.wait_rejoined(id).await?;
+        }
+        Ok(())
+    }
+
+    /// Asks the member itself first, because the Raft leader may still show its report from before the restart.
+    async fn wait_rejoined(&self, id: MemberId) -> Result<()> {
+        let began = Instant::now();
+        while !matches!(self.cluster.get(id, "/read-only").await, Ok((200, _))) {
+            ensure_in_time!(began.elapsed() < DEADLINE, "{id} did not rejoin within {DEADLINE:?}");
+            tokio::time::sleep(POLL).await;
+        }
+        self.wait_healthy().await.map(drop)
+    }
+}
+
+impl Platform for Hosts {
+    fn settings(&self) -> &Settings {
+        self.cluster.settings()
+    }
+
+    fn endpoints(&self) -> Vec<(Route, SocketAddr)> {
+        let all = [(Route::Router, self.router), (Route::Haproxy, self.haproxy.address), (Route::Service, self.service.address)];
+        all.into_iter().filter(|(route, _)| self.routes.contains(route)).collect()
+    }
+
+    async fn targets(&self) -> Result<Targets> {
+        Targets::of(&self.cluster)
+    }
+
+    async fn wait_healthy(&self) -> Result<ClusterView> {
+        self.cluster.wait_healthy(DEADLINE).await
+    }
+
+    async fn wait_primary_after(&self, epoch: Epoch) -> Result<ClusterView> {
+        self.cluster.wait_served_after(epoch, DEADLINE).await
+    }
+
+    async fn inject(&self, fault: Fault, before: &ClusterView) -> Result<()> {
+        let primary = before.primary.context("find the primary")?;
+        match fault {
+            Fault::Switchover => switch_over(&self.cluster, None).await,
+            Fault::Crash => self.cluster.kill_server(primary).map(drop),
+            Fault::Freeze => self.cluster.freeze(primary, Part::Server).map(drop),
+            Fault::RollingRestart => self.rolling_restart(primary).await,
+            Fault::NodeLoss => {
+                // The network goes first, so that no client learns of the loss from a TCP reset.
+                self.cluster.isolate(primary, true)?;
+                self.cluster.stop_member(primary).map(drop)
+            }
+        }
+    }
+
+    async fn restore_node(&self, before: &ClusterView) -> Result<()> {
+        self.cluster.heal()?;
+        self.cluster.start_member(before.primary.context("find the former primary")?)
+    }
+}

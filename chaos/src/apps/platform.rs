@@ -1,0 +1,37 @@
+//! The interface between the scenario and the cluster under test.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::Result;
+use regent_core::view::ClusterView;
+use regent_core::{Epoch, Settings};
+
+use super::{Fault, Route};
+use crate::workload::Targets;
+
+/// The deadline of one step. It only ends a hang, so it allows for a reclone on an overloaded machine.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(300);
+
+/// A cluster on hosts or on Kubernetes.
+pub(crate) trait Platform {
+    fn settings(&self) -> &Settings;
+
+    /// The addresses to which clients connect.
+    fn endpoints(&self) -> Vec<(Route, SocketAddr)>;
+
+    /// The application's account and the current addresses of the servers.
+    async fn targets(&self) -> Result<Targets>;
+
+    /// Waits until all replicas stream from a serving primary.
+    async fn wait_healthy(&self) -> Result<ClusterView>;
+
+    /// Waits until a primary serves in a later epoch.
+    async fn wait_primary_after(&self, epoch: Epoch) -> Result<ClusterView>;
+
+    /// Injects a fault at the primary of `before`.
+    async fn inject(&self, fault: Fault, before: &ClusterView) -> Result<()>;
+
+    /// Starts the node that [`Fault::NodeLoss`] stopped. Regent must repair every other fault itself.
+    async fn restore_node(&self, before: &ClusterView) -> Result<()>;
+}

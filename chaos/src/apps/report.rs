@@ -1,0 +1,159 @@
+//! The results of a run: limits, table and JSON.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use comfy_table::presets::UTF8_FULL_CONDENSED;
+use comfy_table::{CellAlignment, Table};
+use serde::Serialize;
+
+use super::measure::{Measurement, Timeline};
+use super::pool::PoolName;
+use super::round::Round;
+use super::{Fault, Route};
+use crate::verdict::Verdict;
+
+/// Every pool must recover this soon after the promotion.
+const RECOVERY_LIMIT_MS: u64 = 2000;
+/// The documented connect timeout of the drivers. libpq accepts no lower value.
+const CONNECT_TIMEOUT_MS: u64 = 2000;
+
+#[derive(Serialize)]
+pub(super) struct Report(Vec<PoolRound>);
+
+/// The result of one pool in one round.
+#[derive(Serialize)]
+struct PoolRound {
+    fault: Fault,
+    round: u32,
+    #[serde(flatten)]
+    pool: PoolName,
+    #[serde(flatten)]
+    timeline: Timeline,
+    #[serde(flatten)]
+    measured: Measurement,
+}
+
+impl Report {
+    pub(super) fn new(rounds: &[Round], rows: &BTreeSet<u64>) -> Self {
+        let mut results = Vec::new();
+        for &Round { fault, number, timeline, ref pools } in rounds {
+            for (pool, requests) in pools {
+                let measured = Measurement::new(requests, timeline, rows);
+                results.push(PoolRound { fault, round: number, pool: *pool, timeline, measured });
+            }
+        }
+        Self(results)
+    }
+
+    /// Fails if a write was lost. A stuck pool has already failed its round.
+    pub(super) fn data_verdict(&self) -> Verdict {
+        self.violations(PoolRound::lost_writes).map_or(Verdict::Passed, Verdict::Failed)
+    }
+
+    /// Fails if a switchover reported an error for a commit that succeeded.
+    pub(super) fn commit_verdict(&self) -> Verdict {
+        self.violations(PoolRound::unanswered_commits).map_or(Verdict::Passed, Verdict::Failed)
+    }
+
+    /// Times out if a pool recovered late.
+    pub(super) fn recovery_verdict(&self) -> Verdict {
+        self.violations(PoolRound::late_recovery).map_or(Verdict::Passed, Verdict::TimedOut)
+    }
+
+    fn violations(&self, check: fn(&PoolRound) -> Option<String>) -> Option<String> {
+        let describe = |one: &PoolRound| Some(format!("{}, round {}: {} {}", one.fault, one.round, one.pool, check(one)?));
+        let lines: Vec<String> = self.0.iter().filter_map(describe).collect();
+        (!lines.is_empty()).then(|| lines.join("\n  "))
+    }
+}
+
+impl PoolRound {
+    fn lost_writes(&self) -> Option<String> {
+        let lost = &self.measured.lost;
+        lost.first().map(|id| format!("lost {} acknowledged writes, first ID {id}", lost.len()))
+    }
+
+    fn unanswered_commits(&self) -> Option<String> {
+        let count = self.measured.failed_but_committed.len();
+        (self.fault == Fault::Switchover && count > 0).then(|| format!("got an error for {count} successful commits"))
+    }
+
+    fn late_recovery(&self) -> Option<String> {
+        // A connection attempt that was sent to the lost node just before the Service moved ends only by its timeout.
+        let attempt_hangs = self.fault == Fault::NodeLoss && self.pool.path == Route::Service;
+        let limit_ms = RECOVERY_LIMIT_MS + if attempt_hangs { CONNECT_TIMEOUT_MS } else { 0 };
+        let Some(ms) = self.measured.recovery_ms else { return Some("did not recover".into()) };
+        (ms > limit_ms).then(|| format!("recovered after {ms} ms (limit {limit_ms} ms)"))
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut groups: BTreeMap<(Fault, PoolName), Vec<&Measurement>> = BTreeMap::new();
+        for one in &self.0 {
+            groups.entry((one.fault, one.pool)).or_default().push(&one.measured);
+        }
+        let header = ["fault", "pool", "commits", "errors", "longest\nstall ms", "recovery\nms", "lost", "failed but\ncommitted"];
+        let mut table = Table::new();
+        table.load_style(UTF8_FULL_CONDENSED).set_header(header);
+        for ((fault, pool), rounds) in groups {
+            table.add_row([fault.to_string(), pool.to_string()].into_iter().chain(summary(&rounds)).collect::<Vec<_>>());
+        }
+        table.column_iter_mut().skip(2).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+        write!(f, "{table}\nCounts are totals of all rounds. Times are those of the worst round.")
+    }
+}
+
+fn summary(rounds: &[&Measurement]) -> [String; 6] {
+    let total = |count: fn(&Measurement) -> usize| rounds.iter().copied().map(count).sum::<usize>().to_string();
+    let recovery = rounds.iter().try_fold(0, |worst, round| Some(round.recovery_ms?.max(worst)));
+    [
+        total(|round| round.acknowledged),
+        total(|round| round.errors.values().sum()),
+        rounds.iter().map(|round| round.longest_stall_ms).max().unwrap_or_default().to_string(),
+        recovery.map_or_else(|| "never".to_owned(), |ms| ms.to_string()),
+        total(|round| round.lost.len()),
+        total(|round| round.failed_but_committed.len()),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::apps::options::Client;
+
+    fn report(fault: Fault, path: Route, measured: Measurement) -> Report {
+        let timeline = Timeline { fault_ms: 0, promoted_ms: Some(0), end_ms: 0 };
+        Report(vec![PoolRound { fault, round: 1, pool: PoolName { path, client: Client::Go }, timeline, measured }])
+    }
+
+    #[test]
+    fn a_lost_write_fails() {
+        let verdict = |lost| report(Fault::Crash, Route::Router, Measurement { lost, ..Measurement::default() }).data_verdict();
+        assert_eq!(verdict(vec![]), Verdict::Passed);
+        assert!(matches!(verdict(vec![7]), Verdict::Failed(_)));
+    }
+
+    #[test]
+    fn an_error_for_a_successful_commit_fails_a_switchover_but_not_a_crash() {
+        let measured = Measurement { failed_but_committed: vec![7], ..Measurement::default() };
+        assert_eq!(report(Fault::Crash, Route::Router, measured.clone()).commit_verdict(), Verdict::Passed);
+        assert!(matches!(report(Fault::Switchover, Route::Router, measured).commit_verdict(), Verdict::Failed(_)));
+    }
+
+    #[test]
+    fn only_node_loss_behind_a_service_may_take_more_than_two_seconds() {
+        let limits = [
+            (Fault::Crash, Route::Service, 2000),
+            (Fault::NodeLoss, Route::Router, 2000),
+            (Fault::NodeLoss, Route::Service, 4000),
+        ];
+        for (fault, path, limit_ms) in limits {
+            let after =
+                |ms| report(fault, path, Measurement { recovery_ms: Some(ms), ..Measurement::default() }).recovery_verdict();
+            assert_eq!(after(limit_ms), Verdict::Passed);
+            assert!(matches!(after(limit_ms + 1), Verdict::TimedOut(_)));
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! An imitation of the primary Service on hosts.
+//!
+//! Like kube-proxy, it translates addresses in the kernel and follows a promotion late. A proxy process would not do: it
+//! acknowledges the client's packets itself, which hides a lost node from the client's TCP timeouts.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::{Cluster, Member, Nat, get_at};
+
+const POLL: Duration = Duration::from_millis(100);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// With [`POLL`], this adds up to kube-proxy's default `minSyncPeriod` of one second.
+const DELAY: Duration = Duration::from_millis(900);
+
+pub(super) struct Service {
+    pub(super) address: SocketAddr,
+    _watchers: JoinSet<()>,
+}
+
+impl Service {
+    /// Uses the witness's database port, on which no server listens.
+    pub(super) fn start(cluster: &Cluster, witness: &Member) -> Result<Self> {
+        let nat = Arc::new(Nat::create(cluster, witness, witness.ports.database)?);
+        let mut watchers = JoinSet::new();
+        // One task per member, so that an unreachable member delays no other.
+        for member in cluster.databases() {
+            watchers.spawn(follow_promotions(member.clone(), Arc::clone(&nat)));
+        }
+        Ok(Self { address: nat.address(), _watchers: watchers })
+    }
+}
+
+async fn follow_promotions(member: Member, nat: Arc<Nat>) {
+    let [api, database] = [member.ports.api, member.ports.database].map(|port| SocketAddr::new(member.host, port));
+    let mut was_primary = false;
+    loop {
+        let is_primary = matches!(timeout(CHECK_TIMEOUT, get_at(api, "/primary")).await, Ok(Ok((200, _))));
+        if is_primary && !was_primary {
+            sleep(DELAY).await;
+            let nat = Arc::clone(&nat);
+            if let Ok(Err(error)) = spawn_blocking(move || nat.point_to(database)).await {
+                tracing::error!("cannot move the Service to {}: {error:#}", member.name);
+            }
+        }
+        was_primary = is_primary;
+        sleep(POLL).await;
+    }
+}

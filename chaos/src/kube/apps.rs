@@ -1,0 +1,94 @@
+//! The stock client scenario ([`crate::apps`]) on the StatefulSet that `chaos/kube/demo.sh` installs.
+
+use std::net::SocketAddr;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::{Args as _, FromArgMatches as _};
+use regent_core::state::Phase;
+use regent_core::view::ClusterView;
+use regent_core::{EngineKind, Epoch, Settings};
+
+use super::Options;
+use super::kubectl::Kubectl;
+use super::memory::AGENT;
+use super::processes::{Victim, freeze_server, kill};
+use super::setting::{Pod, Setting};
+use super::switch::Switches;
+use crate::apps::{DEADLINE, Fault, Platform, Route};
+use crate::cluster::member_of;
+use crate::workload::Targets;
+
+pub(crate) struct Kubernetes {
+    setting: Setting,
+    switches: Switches,
+}
+
+impl Kubernetes {
+    /// Refuses any Kubernetes cluster that the project's scripts did not create.
+    pub(crate) async fn find(engine: EngineKind) -> Result<Self> {
+        // The defaults of `regent-chaos kube` are the names that demo.sh uses.
+        let defaults = Options::augment_args(clap::Command::new("kube")).try_get_matches_from(["kube"])?;
+        let scripts = concat!(env!("CARGO_MANIFEST_DIR"), "/kube").into();
+        let options = Options { engine, scripts, ..Options::from_arg_matches(&defaults)? };
+        let kubectl = Kubectl::new(&options.namespace)?;
+        ensure!(kubectl.made_here().is_some(), "KUBECONFIG does not name a local test cluster: run chaos/kube/demo.sh --apps");
+        Ok(Self { switches: Switches::of(&kubectl, &options), setting: Setting::find(kubectl, &options).await? })
+    }
+
+    async fn primary_pod(&self, view: &ClusterView) -> Result<Pod> {
+        let name = &view.primary.and_then(|id| member_of(view, id)).context("find the primary")?.name;
+        self.setting.pods().await?.into_iter().find(|pod| pod.name == *name).with_context(|| format!("find pod {name}"))
+    }
+
+    async fn kubectl(&self, arguments: &[&str]) -> Result<()> {
+        self.setting.kubectl.long(arguments, DEADLINE).await.map(drop)
+    }
+}
+
+impl Platform for Kubernetes {
+    fn settings(&self) -> &Settings {
+        &self.setting.settings
+    }
+
+    fn endpoints(&self) -> Vec<(Route, SocketAddr)> {
+        vec![(Route::Service, self.setting.service)]
+    }
+
+    async fn targets(&self) -> Result<Targets> {
+        let pods = self.setting.pods().await?;
+        Ok(self.setting.targets(&pods, &self.setting.view(&pods).await?))
+    }
+
+    async fn wait_healthy(&self) -> Result<ClusterView> {
+        self.setting.healthy(DEADLINE, |_| None).await.map(|(_, view)| view)
+    }
+
+    async fn wait_primary_after(&self, epoch: Epoch) -> Result<ClusterView> {
+        let obstacle = |view: &ClusterView| {
+            (view.epoch <= epoch || view.phase != Some(Phase::Serving)).then(|| format!("{} is {:?}", view.epoch, view.phase))
+        };
+        self.setting.wait_view(&self.setting.pods().await?, ("a new primary", DEADLINE), obstacle).await
+    }
+
+    async fn inject(&self, fault: Fault, before: &ClusterView) -> Result<()> {
+        let pod = self.primary_pod(before).await?;
+        match fault {
+            Fault::Switchover => {
+                let regentctl = ["/regentctl", "--token-file", "/etc/regent/secret/token", "switchover", "--yes"];
+                self.kubectl(&[["exec", &pod.name, "-c", AGENT, "--"], regentctl].concat()).await
+            }
+            Fault::Crash => kill(Victim::Server(self.setting.engine), &pod.uid),
+            Fault::Freeze => freeze_server(self.setting.engine, &pod.uid),
+            Fault::RollingRestart => {
+                let set = format!("statefulset/{}", self.setting.cluster);
+                self.kubectl(&["rollout", "restart", &set]).await?;
+                self.kubectl(&["rollout", "status", &set, &format!("--timeout={}s", DEADLINE.as_secs())]).await
+            }
+            Fault::NodeLoss => self.switches.power_off(&[pod.node]).await,
+        }
+    }
+
+    async fn restore_node(&self, before: &ClusterView) -> Result<()> {
+        self.switches.power_on(&[self.primary_pod(before).await?.node]).await
+    }
+}

@@ -1,0 +1,20 @@
+//! Stock connection pools recover from every fault on every path, and lose no acknowledged write.
+
+#[path = "live/common.rs"]
+mod common;
+
+use std::process::Command;
+
+use regent_chaos::verdict::Verdict;
+
+#[test]
+fn stock_pools_recover_by_themselves_and_lose_nothing() {
+    let Some(_turn) = common::turn("live apps") else { return };
+    let verdicts = common::engines().into_iter().map(|engine| {
+        let mut apps = Command::new(env!("CARGO_BIN_EXE_regent-chaos"));
+        // The long lease keeps a slow machine from causing failovers of its own.
+        apps.args(["apps", "--engine", engine.as_str(), "--profile", "slow", "--no-time-limits"]);
+        Verdict::of_exit(apps.status().expect("run regent-chaos"))
+    });
+    verdicts.fold(Verdict::Passed, Verdict::and).assert_passed();
+}
