@@ -38,8 +38,14 @@ fn mysql_admits_readers_only_after_the_period() {
 #[test]
 fn the_period_starts_again_while_the_service_has_not_moved() {
     let (mut b, _) = former_primary(EngineKind::Mysql);
-    let pending =
-        RenewReply::Noted { request: 1, quorum_age_ms: None, primary_holds: None, service_pending: true, successor_soon: false, writable_ago_ms: None };
+    let pending = RenewReply::Noted {
+        request: 1,
+        quorum_age_ms: None,
+        primary_holds: None,
+        service_pending: true,
+        successor_soon: false,
+        writable_ago_ms: None,
+    };
     assert_eq!(after_ms(&mut b, PERIOD_MS - 100, Input::Renewed(pending)), None);
     assert_eq!(after_ms(&mut b, PERIOD_MS - 100, Input::Tick), None);
     assert_eq!(after_ms(&mut b, 100, Input::Tick), Some(Op::Admit));
