@@ -13,7 +13,7 @@ use regent_core::EngineKind;
 use regent_core::settings::FirstSettings;
 use regent_kube::{Pod, Repoint};
 
-use crate::config::{Backup, MoveIn, default_drain, default_verify_percent};
+use crate::config::{Backup, MoveIn, default_verify_percent};
 use accounts::Accounts;
 use reader::Reader;
 
@@ -64,7 +64,6 @@ pub(super) struct Environment {
     token_needs_tls: bool,
     /// Of the pod, from its deletion to SIGKILL.
     grace_seconds: u64,
-    drain_ms: u64,
     /// How often kube-proxies carry out changes.
     proxies_sync_seconds: u16,
     /// See [`crate::config::Config::verify_percent`].
@@ -119,7 +118,6 @@ impl Environment {
             // A pod of an older controller says nothing, and that one knows no TLS.
             token_needs_tls: reader.parsed("REGENT_TOKEN_NEEDS_TLS", Some("false"), false),
             grace_seconds: reader.parsed("REGENT_GRACE_SECONDS", Some("30"), 30),
-            drain_ms: reader.parsed("REGENT_DRAIN_MS", Some(&default_drain().to_string()), default_drain()),
             proxies_sync_seconds: reader.parsed("REGENT_PROXIES_SYNC_SECONDS", Some("1"), 1),
             verify_percent: reader.parsed("REGENT_VERIFY_PERCENT", Some("2"), default_verify_percent()),
             command: reader.json("REGENT_SERVER_COMMAND"),

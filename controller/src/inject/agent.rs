@@ -308,7 +308,6 @@ fn env(facts: &Facts, options: &Options, pod: &Surroundings) -> Vec<Value> {
     if let Some(settings) = &facts.settings {
         set.push(("REGENT_SETTINGS", settings.clone()));
     }
-    set.extend(facts.drain_ms.map(|ms| ("REGENT_DRAIN_MS", ms.to_string())));
     if let Some(percent) = &facts.verify_percent {
         set.push(("REGENT_VERIFY_PERCENT", percent.clone()));
     }

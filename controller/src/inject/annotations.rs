@@ -43,8 +43,6 @@ pub(crate) struct Annotations {
     pub(crate) settings: Option<String>,
     pub(crate) server_settings: BTreeMap<String, String>,
     pub(crate) verify_percent: Option<String>,
-    /// Drain period of a former primary.
-    pub(crate) drain_ms: Option<u32>,
     /// Secret with people's own rules for clients.
     pub(crate) client_rules: Option<String>,
     /// Secret with the server outside that the cluster follows first.
@@ -74,7 +72,6 @@ const CONTAINER: &str = "regent.dev/container";
 const PORT: &str = "regent.dev/port";
 const SETTINGS: &str = "regent.dev/settings";
 const SERVER_SETTINGS: &str = "regent.dev/server-settings";
-const DRAIN_MS: &str = "regent.dev/drain-ms";
 const VERIFY_PERCENT: &str = "regent.dev/verify-percent";
 const REPOINT: &str = "regent.dev/repoint";
 const ROUTER_ENDPOINT: &str = "regent.dev/router-endpoint";
@@ -141,9 +138,6 @@ impl Annotations {
                 PORT => read.port = Some(port(value)?),
                 SETTINGS => read.settings = Some(settings(value)?),
                 SERVER_SETTINGS => read.server_settings = server_settings(value)?,
-                DRAIN_MS => {
-                    read.drain_ms = Some(value.parse().map_err(|_| bad(DRAIN_MS, value, "give milliseconds, such as 15000"))?)
-                }
                 VERIFY_PERCENT => read.verify_percent = Some(percent(value)?),
                 ROUTER_ENDPOINT => read.slice_port = Some(slice_port(value)?),
                 REPOINT => read.repoint = repoint(value)?,

@@ -79,8 +79,6 @@ pub struct Facts {
     pub settings: Option<String>,
     /// Share of one processor that comparing data may take, checked.
     pub verify_percent: Option<String>,
-    /// Drain period of a former primary.
-    pub drain_ms: Option<u32>,
     /// Secret with people's own rules for clients.
     pub(crate) client_rules: Option<String>,
     /// Secret with the server outside that the cluster follows first.
@@ -176,7 +174,6 @@ impl Facts {
             agent_user,
             settings: annotations.settings,
             verify_percent: annotations.verify_percent,
-            drain_ms: annotations.drain_ms,
             client_rules: annotations.client_rules,
             move_in: annotations.move_in,
             slice_port: annotations.slice_port,

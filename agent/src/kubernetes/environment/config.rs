@@ -21,6 +21,11 @@ fn hand_over_delay_ms(period_seconds: u16) -> u64 {
     u64::from(period_seconds) * 2_000 + 200
 }
 
+/// The default drain period allows for a kube-proxy period of one second.
+fn drain_ms(period_seconds: u16) -> u64 {
+    crate::config::default_drain() + u64::from(period_seconds.saturating_sub(1)) * 1_000
+}
+
 // === impl Environment ===
 
 impl Environment {
@@ -99,7 +104,7 @@ impl Environment {
             tags: Tags::default(),
             witness: false,
             router_hold_ms: ROUTER_HOLD_MS,
-            drain_ms: self.drain_ms,
+            drain_ms: drain_ms(self.proxies_sync_seconds),
             tell_client_addresses: false,
             hand_over_delay_ms: hand_over_delay_ms(self.proxies_sync_seconds),
             grace_ms: self.grace_seconds.saturating_mul(1000),
@@ -176,6 +181,7 @@ mod tests {
     fn a_hand_over_waits_until_slow_proxies_have_time_for_it() {
         let delay = |seconds| read(&[("REGENT_PROXIES_SYNC_SECONDS", seconds)]).unwrap().config(false, PasswordFiles::default());
         assert_eq!((delay("").hand_over_delay_ms, delay("10").hand_over_delay_ms), (2_200, 20_200));
+        assert_eq!((delay("").drain_ms, delay("10").drain_ms), (4_000, 13_000));
     }
 
     #[test]
