@@ -213,6 +213,7 @@ check: prepare ## format, lints, dependencies
 	$(call step,format,cargo fmt --all --check)
 	$(call step,shell scripts,shellcheck --external-sources $(SHELLCHECKED))
 	$(call step,lints,cargo clippy --quiet --workspace --all-targets --locked -- -D warnings)
+	$(call step,stock clients,chaos/apps/lint.sh)
 	$(call step,dependencies,chaos/deny.sh)
 
 # Tests of servers wait more than they compute: two for each processor.
@@ -226,7 +227,7 @@ test-faults: prepare rootfs ## every fault of the catalogue on real servers of E
 	$(call step,live tests,. chaos/rootfs/drawn.sh; chaos/test.sh $(ENGINES:%=--test live_%) -- --nocapture)
 
 test-scenes: prepare rootfs ## demo, bad days, members that come and go (on the engines of MEMBERS), keys, upgrade, data, backups, on real servers
-	@chaos/scenario.sh $(MEMBERS:%=--engine=%) demo members archive connection-flood monitoring
+	@chaos/scenario.sh $(MEMBERS:%=--engine=%) demo switchover apps members archive connection-flood monitoring
 	@$(foreach engine,$(BAD_DAYS),chaos/scenario.sh --draw --engine=$(engine) bad-days;)
 	@chaos/scenario.sh --draw $(addprefix --engine=,$(or $(REGENT_LIVE_ENGINES),$(ENGINES))) key-rotation peers upgrade $(subst _,-,$(DATA)) restore restore-soak
 

@@ -20,6 +20,13 @@ rows:
     needs: [root]
     seconds: 180
     run: . chaos/rootfs/drawn.sh; REGENT_LIVE_HALF=1 chaos/test.sh --test live_$ENGINE -- --nocapture
+  - name: switchover
+    seconds: 60
+    run: chaos/test.sh --test live_switchover -- --nocapture
+  - name: apps
+    needs: [root]
+    seconds: 240
+    run: chaos/test.sh --test live_apps -- --nocapture
   - name: checker-control
     seconds: 60
     run: chaos/test.sh --test live_checker -- --nocapture

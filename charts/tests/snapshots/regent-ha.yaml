@@ -4187,6 +4187,14 @@ spec:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} is {{ $value | humanizeDuration }} behind"
             description: A failover to it would take this long to apply what it has received.
             runbook: docs/kubernetes.md#alerts
+        - alert: RegentFailoverWouldBeSlow
+          expr: min by (namespace, cluster) (regent_estimated_failover_seconds) > 5
+          for: 1m
+          labels: { severity: warning }
+          annotations:
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: a failover would take {{ $value | humanizeDuration }}"
+            description: Every replica that could be promoted has a backlog to apply first.
+            runbook: docs/kubernetes.md#alerts
         - alert: RegentReportOld
           expr: regent_report_age_seconds > 10
           for: 1m
