@@ -220,6 +220,10 @@ rows:
     needs: [nodes]
     seconds: 360
     run: chaos/kube/test-nodes.sh database $ENGINE
+  - name: kube-apps
+    needs: [nodes]
+    seconds: 540
+    run: chaos/kube/test-nodes.sh apps $ENGINE
   - name: kube-keys
     needs: [nodes]
     seconds: 660

@@ -185,7 +185,7 @@ impl Host for TestHost {
                     Ok(Done::Ok)
                 }
                 Ask::ProbeDisk => Ok(Done::Probed { us: 100, free_bytes: 1 << 30, size_bytes: 0 }),
-                Ask::Crowd => Ok(Done::Crowd { is_there: false }),
+                Ask::Crowd => Ok(Done::Crowd { is_there: false, idle_mark: None }),
                 Ask::Claim { .. } => Ok(Done::Ok),
                 Ask::MendWal => self.mend_wal(),
                 Ask::PassTimelines { next, archive, withdraw } => {
