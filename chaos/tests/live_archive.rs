@@ -200,6 +200,6 @@ fn tool(cluster: &Cluster, name: &str, files: &[PathBuf], may_fail: bool) -> Res
 
 #[test]
 fn the_log_in_the_store_is_whole_after_a_failover_and_ends_where_it_is_told_to() {
-    let cluster = |engine: EngineKind| Cluster::builder(engine).profile(Profile::Fast);
+    let cluster = |engine: EngineKind| Cluster::builder(engine).profile(Profile::Default);
     scene::on_each_engine("live archive", cluster, the_log_is_stored);
 }
