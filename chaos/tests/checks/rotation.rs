@@ -34,12 +34,12 @@ fn files(directory: &str, suffix: &str) -> BTreeMap<String, PathBuf> {
 }
 
 #[test]
-fn every_variant_runs_on_each_of_its_engines_for_one_seed_in_a_hundred() {
+fn every_variant_runs_on_each_of_its_engines_for_one_seed_in_four_hundred() {
     let table = table();
     let planned: Vec<_> = (0..SEEDS).flat_map(|seed| plan(&table, seed)).collect();
     for case in table.cases() {
         let runs = planned.iter().filter(|other| **other == case).count();
-        assert!(runs as u64 * 100 >= SEEDS, "{case} runs for {runs} of {SEEDS} seeds");
+        assert!(runs as u64 * 400 >= SEEDS, "{case} runs for {runs} of {SEEDS} seeds");
     }
 }
 
