@@ -12,20 +12,21 @@ use crate::error::EngineError;
 /// SQL condition on `pg_stat_activity` that selects applications.
 pub(super) const IS_CLIENT: &str = "backend_type = 'client backend' AND usename !~ '^regent(_m[0-9]+)?$'";
 
-/// Statements that still run after this are left to the shutdown.
-const REPLY_GRACE: Duration = Duration::from_millis(500);
+/// Commits that still run after this are left to the shutdown. On a saturated machine the drain needs most of a second.
+const REPLY_GRACE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(1);
 
 /// Terminates the backends that wait for their client, and returns one row for each backend that may still commit.
 ///
 /// `pg_stat_get_backend_wait_event` reads shared memory, not a snapshot, so only microseconds pass between the check and the signal.
 /// A busy client leaves its backend waiting only briefly, hence the repeated checks. `0 * attempt` keeps the planner from evaluating
-/// the check once. A long query that has written nothing is not waited for.
+/// the check once. A long statement is waited for only while it commits.
 fn terminate_idle_sql() -> String {
     format!(
         "WITH clients AS MATERIALIZED (SELECT id, pid, count(*) OVER () AS total FROM pg_stat_get_backend_idset() id \
            JOIN pg_stat_activity ON pid = pg_stat_get_backend_pid(id) WHERE {IS_CLIENT} \
-           AND (state = 'active' AND backend_xid IS NULL AND query_start < now() - interval '1 s') IS NOT TRUE) \
+           AND (state = 'active' AND query_start < now() - interval '500 ms' AND query !~* '^(commit|end)' \
+             AND coalesce(wait_event, '') !~* '^(SyncRep|WAL)') IS NOT TRUE) \
          SELECT (SELECT pg_terminate_backend(pid) FROM generate_series(0, (2000 / total)::int) attempt \
            WHERE pg_stat_get_backend_wait_event(id + 0 * attempt) = 'ClientRead' LIMIT 1) FROM clients"
     )
