@@ -104,7 +104,14 @@ impl Load {
     /// Eight writers without pause.
     #[must_use]
     pub fn saturated() -> Self {
-        Self { writers: 8, spacing: Duration::ZERO, patience: Duration::from_millis(500), ..Self::light() }
+        // Logins compete for the processors. Writers that give up early only make each other late, again and again.
+        Self {
+            writers: 8,
+            spacing: Duration::ZERO,
+            patience: Duration::from_millis(500),
+            connect: Duration::from_secs(3),
+            ..Self::light()
+        }
     }
 }
 
