@@ -15,7 +15,7 @@ use crate::args::{Change, Output};
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::member::find;
-use crate::tables::{gap, milliseconds, name, phases, word};
+use crate::tables::{milliseconds, name, phases, word};
 
 /// What people call it, and its path: without that word nobody takes the writes from a server outside.
 const TAKE_OVER: (&str, &str) = ("take-over", "/switchover?take_over");
@@ -289,7 +289,7 @@ fn summary(what: &str, view: &ClusterView, entry: &HistoryEntry) -> String {
         word(&entry.outcome),
         name(view, entry.member),
         entry.epoch.0,
-        milliseconds(gap(entry)),
+        milliseconds(entry.until_writable_ms()),
         phases(entry),
     )
 }

@@ -8,8 +8,6 @@ use regent_core::state::{HistoryEntry, Outcome, Phase, SyncMode};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{EngineKind, MemberId};
 
-/// Phases between the end of the old primary's writes and the beginning of the new one's.
-const GAP: [&str; 4] = ["fence", "freeze", "choose", "promote"];
 /// All phases in their order.
 const PHASES: [&str; 6] = ["detect", "fence", "freeze", "choose", "promote", "publish"];
 
@@ -79,18 +77,13 @@ pub(crate) fn history(view: &ClusterView) -> String {
             Cell::new(entry.former.map_or_else(String::new, |former| name(view, former))),
             Cell::new(word(&entry.reason)),
             Cell::new(word(&entry.outcome)).fg(color),
-            number(milliseconds(gap(entry))),
+            number(milliseconds(entry.until_writable_ms())),
             Cell::new(phases(entry)),
             number(if entry.lost == 0 { "0".to_owned() } else { amount(entry.lost, view) }),
             Cell::new(&entry.why),
         ]);
     }
     format!("{table}\n")
-}
-
-/// From the end of the old primary's writes to the beginning of the new one's, ms, as the phases say.
-pub(crate) fn gap(entry: &HistoryEntry) -> f64 {
-    GAP.iter().filter_map(|phase| entry.phases_ms.get(*phase)).sum()
 }
 
 /// `fence 12.5 ms, promote 21 ms`.

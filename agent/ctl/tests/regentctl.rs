@@ -196,6 +196,15 @@ fn the_file_gives_addresses_and_the_token() {
 }
 
 #[test]
+fn the_gap_in_the_history_includes_the_time_before_the_failover_began() {
+    let bench = Bench::new();
+    assert!(bench.run(&["switchover", "--to", "db-2", "--yes"]).status.success());
+    bench.fake.with(|world| world.cluster.history.last_mut().unwrap().phases_ms.insert("detect".to_owned(), 41_940.0));
+    let text = out(&bench.run(&["history"]));
+    assert!(text.contains("42.0 s") && text.contains("detect 41.9 s"), "{text}");
+}
+
+#[test]
 fn a_switchover_waits_for_its_end_and_prints_gap_and_phases() {
     let bench = Bench::new();
     let done = bench.run(&["switchover", "--to", "db-2", "--yes"]);
