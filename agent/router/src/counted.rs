@@ -10,9 +10,9 @@ use prometheus::IntCounter;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::origins::Beginning;
-use crate::socket::{acknowledge_at_once, be_patient};
+use crate::socket::acknowledge_at_once;
 use crate::stranger::Stranger;
-use crate::unread::Unread;
+use crate::user_timeout::UserTimeout;
 
 /// So many packets to a client may belong to its login.
 const LOGIN: u8 = 16;
@@ -27,7 +27,7 @@ pub(crate) struct Counted<S> {
     stranger: Option<Arc<Stranger>>,
     /// While it may be a header that the server would believe.
     beginning: Option<Beginning>,
-    unread: Unread,
+    timeout: UserTimeout,
 }
 
 // === impl Counted ===
@@ -40,7 +40,7 @@ impl<S: AsFd> Counted<S> {
             login: LOGIN,
             stranger: Some(Arc::clone(stranger)),
             beginning: None,
-            unread: Unread::default(),
+            timeout: UserTimeout::default(),
         }
     }
 
@@ -51,20 +51,16 @@ impl<S: AsFd> Counted<S> {
 
     /// The same side, by another kind of stream.
     pub(crate) fn try_map<T>(self, change: impl FnOnce(S) -> io::Result<T>) -> io::Result<Counted<T>> {
-        let Self { stream, written, login, stranger, beginning, unread } = self;
-        Ok(Counted { stream: change(stream)?, written, login, stranger, beginning, unread })
+        let Self { stream, written, login, stranger, beginning, timeout } = self;
+        Ok(Counted { stream: change(stream)?, written, login, stranger, beginning, timeout })
     }
 
-    fn note(&mut self, change: impl FnOnce(Unread) -> Unread) {
-        let was_much = self.unread.may_be_much();
-        self.unread = change(self.unread);
-        if self.unread.may_be_much() != was_much {
-            be_patient(&self.stream, !was_much);
-        }
+    pub(crate) fn review_timeout(&mut self) {
+        self.timeout.review(&self.stream);
     }
 
     fn count(&mut self, bytes: usize) {
-        self.note(|unread| unread.written(bytes));
+        self.timeout.after_write();
         self.written.inc_by(bytes as u64);
         if self.login > 0 {
             self.login -= 1;
@@ -78,9 +74,9 @@ impl<S: AsFd> Counted<S> {
     }
 }
 
-impl<S: AsyncRead + AsFd + Unpin> AsyncRead for Counted<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer).map_ok(|()| self.note(Unread::answered))
+        Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
 
@@ -95,8 +91,6 @@ impl<S: AsyncWrite + AsFd + Unpin> AsyncWrite for Counted<S> {
                 self.beginning = None;
             }
             self.count(count);
-        } else if poll.is_pending() {
-            self.note(Unread::full);
         }
         poll
     }
@@ -106,36 +100,62 @@ impl<S: AsyncWrite + AsFd + Unpin> AsyncWrite for Counted<S> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        let Self { stream, timeout, .. } = &mut *self;
+        timeout.before_shutdown(&*stream);
+        Pin::new(stream).poll_shutdown(context)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use rustix::net::sockopt::tcp_user_timeout;
+    use rustix::net::sockopt::{set_socket_send_buffer_size, tcp_user_timeout};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::net::{TcpListener, TcpStream};
+    use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
     use super::*;
     use crate::Speaks;
 
-    #[tokio::test]
-    async fn a_peer_of_short_exchanges_is_given_up_soon_and_one_with_much_to_read_is_not() -> io::Result<()> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let mut client = TcpStream::connect(listener.local_addr()?).await?;
+    /// More than the client's receive window holds, and less than the router's send buffer.
+    const LONG_REPLY: usize = 64 << 10;
+
+    async fn connect() -> io::Result<(TcpStream, Counted<TcpStream>)> {
+        let (listener, client) = (TcpListener::bind("127.0.0.1:0").await?, TcpSocket::new_v4()?);
+        client.set_recv_buffer_size(8 << 10)?;
+        let client = client.connect(listener.local_addr()?).await?;
         let (stream, _) = listener.accept().await?;
         crate::socket::prepare(&stream);
+        set_socket_send_buffer_size(&stream, 2 * LONG_REPLY)?;
         let written = IntCounter::new("written", "Bytes.").expect("a counter");
-        let mut side = Counted::to_client(stream, &written, &Arc::new(Stranger::new(Speaks::Server)));
-        for (rows, is_limited) in [(10, true), (10, true), (20, false), (1, true)] {
-            client.write_u8(0).await?;
-            side.read_u8().await?;
-            for _ in 0..rows {
-                side.write_all(&[0; 1000]).await?;
-                client.read_exact(&mut [0; 1000]).await?;
-            }
-            assert_eq!(tcp_user_timeout(&side.stream)? > 0, is_limited, "{rows} rows");
-        }
+        Ok((client, Counted::to_client(stream, &written, &Arc::new(Stranger::new(Speaks::Server)))))
+    }
+
+    fn can_time_out(side: &mut Counted<TcpStream>) -> bool {
+        side.review_timeout();
+        tcp_user_timeout(&side.stream).expect("a TCP socket") > 0
+    }
+
+    #[tokio::test]
+    async fn a_pipelining_client_cannot_time_out_until_it_has_read_its_replies() -> io::Result<()> {
+        let (mut client, mut side) = connect().await?;
+        side.write_u8(0).await?;
+        assert!(can_time_out(&mut side));
+
+        side.write_all(&vec![0; LONG_REPLY]).await?;
+        client.write_u8(0).await?;
+        side.read_u8().await?;
+        assert!(!can_time_out(&mut side));
+
+        client.read_exact(&mut vec![0; 1 + LONG_REPLY]).await?;
+        assert!(can_time_out(&mut side));
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn a_slow_reader_cannot_time_out_after_the_server_has_closed() -> io::Result<()> {
+        let (_client, mut side) = connect().await?;
+        side.write_all(&vec![0; LONG_REPLY]).await?;
+        side.shutdown().await?;
+        assert!(!can_time_out(&mut side));
         Ok(())
     }
 }

@@ -1,11 +1,11 @@
-//! One thread that carries sessions, by a poll of its own. They need no timer and wait for nothing but their two sockets: a task and a
+//! One thread that carries sessions, by a poll of its own. They share one timer and wait for nothing but their two sockets: a task and a
 //! runtime's books would be four fifths of their memory.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mio::{Events, Poll, Token, Waker};
 use slab::Slab;
@@ -14,6 +14,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::polled::Polled;
 use crate::session::{Session, Turn};
+use crate::user_timeout::REVIEW_INTERVAL;
 
 /// The sockets of session `n` are `2 n` and `2 n + 1`.
 const BELL: Token = Token(usize::MAX);
@@ -42,6 +43,7 @@ struct Carrier {
     sessions: Slab<Session<Polled>>,
     /// Those whose turn ended before their bytes did.
     unfinished: BTreeSet<usize>,
+    next_review: Instant,
 }
 
 // === impl Lane ===
@@ -53,7 +55,8 @@ impl Lane {
         let (sender, arrivals) = mpsc::channel();
         let bell = Arc::new(Bell { waker: Waker::new(poll.registry(), BELL)?, has_cuts: AtomicBool::new(false) });
         let lane = Self { arrivals: sender, bell: Arc::clone(&bell) };
-        let carrier = Carrier { poll, arrivals, bell, sessions: Slab::new(), unfinished: BTreeSet::new() };
+        let carrier =
+            Carrier { poll, arrivals, bell, sessions: Slab::new(), unfinished: BTreeSet::new(), next_review: Instant::now() };
         std::thread::Builder::new().name(format!("router-{number}")).spawn(move || {
             if let Err(error) = carrier.run(&stop) {
                 tracing::error!(%error, "a thread of the router has ended: restart the agent");
@@ -89,7 +92,8 @@ impl Carrier {
     fn run(mut self, stop: &CancellationToken) -> io::Result<()> {
         let mut events = Events::with_capacity(EVENTS);
         loop {
-            match self.poll.poll(&mut events, (!self.unfinished.is_empty()).then_some(Duration::ZERO)) {
+            let until_review = self.review_timeouts();
+            match self.poll.poll(&mut events, if self.unfinished.is_empty() { until_review } else { Some(Duration::ZERO) }) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 polled => polled?,
             }
@@ -107,6 +111,16 @@ impl Carrier {
             }
             unfinished.into_iter().for_each(|number| self.turn(number));
         }
+    }
+
+    /// Reviews the sessions' TCP timeouts if that is due. Returns the time until the next review, if there are sessions.
+    fn review_timeouts(&mut self) -> Option<Duration> {
+        let now = Instant::now();
+        if now >= self.next_review {
+            self.sessions.iter_mut().for_each(|(_, session)| session.review_timeouts());
+            self.next_review = now + REVIEW_INTERVAL;
+        }
+        (!self.sessions.is_empty()).then(|| self.next_review - now)
     }
 
     fn answer_bell(&mut self) {

@@ -30,7 +30,7 @@ mod session;
 mod socket;
 mod stranger;
 mod table;
-mod unread;
+mod user_timeout;
 
 pub use memory::connections_that_fit;
 pub use metrics::RouterMetrics;

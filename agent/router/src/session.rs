@@ -104,6 +104,11 @@ impl Session<Polled> {
         if self.sockets().map(Polled::end_turn).contains(&true) { Turn::Unfinished } else { Turn::Waits }
     }
 
+    pub(crate) fn review_timeouts(&mut self) {
+        self.relay.one.review_timeout();
+        self.relay.other.review_timeout();
+    }
+
     /// Whether the route still leads to its server. If not it is counted as cut, and is to be dropped.
     pub(crate) fn goes_on(&mut self) -> bool {
         let is_cut = self.cut.is_cancelled();

@@ -14,7 +14,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// Unanswered questions that end the connection.
 const KEEPALIVE_COUNT: u32 = 3;
 /// Data that nobody acknowledged for this long ends the connection; milliseconds.
-const USER_TIMEOUT_MS: u32 = 15_000;
+pub(crate) const USER_TIMEOUT_MS: u32 = 15_000;
 
 /// Sets `stream` up for forwarding. A kernel that refuses one of these options still forwards.
 pub(crate) fn prepare(stream: &TcpStream) {
@@ -32,7 +32,7 @@ pub(crate) fn prepare(stream: &TcpStream) {
     }
 }
 
-/// Lifts the limit of [`prepare`] for data that nobody acknowledges, or sets it again; see [`crate::unread`].
+/// Lifts the limit of [`prepare`] for data that nobody acknowledges, or sets it again; see [`crate::user_timeout`].
 pub(crate) fn be_patient(stream: impl AsFd, is_patient: bool) {
     if let Err(error) = sockopt::set_tcp_user_timeout(stream, if is_patient { 0 } else { USER_TIMEOUT_MS }) {
         tracing::debug!(%error, "the limit for a silent peer is as it was");

@@ -1,0 +1,64 @@
+//! Suspends `TCP_USER_TIMEOUT` while a peer reads slowly.
+//!
+//! A client whose machine has died must soon lose its session and its locks. But the kernel applies that timeout to a closed receive
+//! window too, as in a dump into a slow pipe. The router therefore looks for unsent data well before the timeout expires.
+
+use std::io;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use socket2::SockRef;
+
+use crate::socket::{USER_TIMEOUT_MS, be_patient};
+
+/// How often [`UserTimeout::review`] must be called.
+pub(crate) const REVIEW_INTERVAL: Duration = Duration::from_millis(USER_TIMEOUT_MS as u64 / 3);
+
+/// The state of the timeout on one socket.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum UserTimeout {
+    /// It applies, and nothing was written since the last review.
+    #[default]
+    Idle,
+    /// It applies, and the socket may hold unsent data.
+    Written,
+    /// The last review found unsent data.
+    Suspended,
+    /// It no longer changes, because a socket that is shut down always polls as writable.
+    Final,
+}
+
+impl UserTimeout {
+    pub(crate) fn after_write(&mut self) {
+        if *self == Self::Idle {
+            *self = Self::Written;
+        }
+    }
+
+    pub(crate) fn before_shutdown(&mut self, socket: impl AsFd) {
+        self.review(socket);
+        *self = Self::Final;
+    }
+
+    pub(crate) fn review(&mut self, socket: impl AsFd) {
+        if matches!(self, Self::Idle | Self::Final) {
+            return;
+        }
+        // If the kernel cannot tell, keeping a dead session longer is better than dropping a live one.
+        let suspend = has_unsent_data(&socket).unwrap_or(true);
+        if suspend != (*self == Self::Suspended) {
+            be_patient(&socket, suspend);
+        }
+        *self = if suspend { Self::Suspended } else { Self::Idle };
+    }
+}
+
+/// With `TCP_NOTSENT_LOWAT` at 1, a socket is writable only if it has sent everything. `SIOCOUTQNSD` would need unsafe code.
+fn has_unsent_data(socket: &impl AsFd) -> io::Result<bool> {
+    SockRef::from(socket).set_tcp_notsent_lowat(1)?;
+    let ready = poll(&mut [PollFd::new(socket, PollFlags::OUT)], Some(&Timespec::default()));
+    // Zero selects the system's default.
+    SockRef::from(socket).set_tcp_notsent_lowat(0)?;
+    Ok(ready? == 0)
+}
