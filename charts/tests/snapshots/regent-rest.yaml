@@ -703,6 +703,25 @@ automountServiceAccountToken: false
                       "says": {
                         "description": "What has become of it.",
                         "type": "string"
+                      },
+                      "waiting": {
+                        "description": "Set while the switchover waits for a replica or a lock.",
+                        "nullable": true,
+                        "properties": {
+                          "primary": {
+                            "description": "The pod of the primary. The request is dropped if another pod becomes primary.",
+                            "type": "string"
+                          },
+                          "since": {
+                            "description": "The time of the first attempt.",
+                            "type": "string"
+                          }
+                        },
+                        "required": [
+                          "primary",
+                          "since"
+                        ],
+                        "type": "object"
                       }
                     },
                     "required": [

@@ -49,6 +49,9 @@ pub enum AgentError {
         /// In which words.
         text: String,
     },
+    /// It changed nothing, and the same request may succeed later.
+    #[error("{0}")]
+    NotReady(String),
     /// It may be anybody, and was asked for nothing that needs a token.
     #[error(
         "who answers at {0} is not known: no agent has said yet by which CA agents of its cluster are known, and a token is shown to nobody else; one of this release says so within ten minutes"
@@ -155,8 +158,11 @@ async fn by_any(
 }
 
 fn refused(host: IpAddr, status: StatusCode, body: &[u8]) -> AgentError {
-    let said = serde_json::from_slice::<Value>(body).ok().and_then(|said| said["error"].as_str().map(str::to_owned));
-    let text = said.unwrap_or_else(|| String::from_utf8_lossy(body).into_owned()).chars().take(300).collect();
+    let reply = serde_json::from_slice::<Value>(body).unwrap_or_default();
+    let text = reply["error"].as_str().map_or_else(|| String::from_utf8_lossy(body), Into::into).chars().take(300).collect();
+    if status == StatusCode::CONFLICT && reply["retry"] == true {
+        return AgentError::NotReady(text);
+    }
     AgentError::Refused { address: host.to_string(), status, text }
 }
 

@@ -11,10 +11,11 @@ use serde_json::{Value, json};
 
 use super::backup::{Backup, BackupState};
 use super::connection::{Account, Told, secret};
-use super::kind::Database;
+use super::kind::{Database, DatabaseStatus};
 use super::look::{Looker, Reach};
 use super::passwords::is_shared;
 use super::plan::{Plan, SOON, Step, plan};
+use super::switch;
 use crate::client::{ApiError, call};
 use crate::cluster::agents::AgentError;
 use crate::cluster::api::Objects;
@@ -65,9 +66,11 @@ pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Re
     let namespace = database.namespace().unwrap_or_default();
     let objects = Objects::by(MANAGER, client.clone(), &namespace);
     let hands = Hands { client, namespace: &namespace, database, cluster: &cluster, objects, reach };
+    let mut stored = database.status.clone();
     if plan.steps.iter().any(Step::counts_once) {
         // Written down before, and only over what was seen.
-        tell(client, &namespace, database, &plan, database.resource_version()).await?;
+        tell(client, database, stored.as_ref(), &plan, database.resource_version()).await?;
+        stored = Some(plan.status.clone());
     }
     let mut halted = false;
     for step in plan.steps.clone() {
@@ -86,7 +89,7 @@ pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Re
         };
         tracing::warn!(%error, database = database.name_any(), namespace, "a step failed");
         match step {
-            Step::HandOver { .. } => plan = plan.with_end(error.of_wish()),
+            Step::HandOver { pod, .. } => plan = after_failed_switchover(plan, database, pod, &error),
             Step::BringBack { .. } => plan = plan.with_no_restore(error.of_wish(), error.is_refusal()),
             Step::Upgrade { step: UpgradeStep::Begin, .. } => plan = plan.with_no_upgrade(error.of_wish()),
             Step::MakeWay { .. } | Step::Lower { .. } | Step::Mark { .. } => {}
@@ -112,8 +115,15 @@ pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Re
             _ => plan = plan.with_failure(&error.to_string(), &now),
         }
     }
-    tell(client, &namespace, database, &plan, None).await?;
+    tell(client, database, stored.as_ref(), &plan, None).await?;
     Ok(plan.again)
+}
+
+fn after_failed_switchover(mut plan: Plan, database: &Database, primary: String, error: &StepError) -> Plan {
+    let StepError::Agent(AgentError::NotReady(blocker)) = error else { return plan.with_end(error.of_wish()) };
+    let asked = plan.status.switchover.take().unwrap_or_default().asked;
+    plan.status.switchover = Some(switch::postponed(database, asked, primary, blocker, Timestamp::now()));
+    plan
 }
 
 /// What Kubernetes said, without what is for machines.
@@ -141,17 +151,17 @@ fn with_gone(old: &Value, mut new: Value) -> Value {
 /// With a `revision` only if the object is still as it was then.
 async fn tell(
     client: &Client,
-    namespace: &str,
     database: &Database,
+    stored: Option<&DatabaseStatus>,
     plan: &Plan,
     revision: Option<String>,
 ) -> Result<(), ApiError> {
-    if database.status.as_ref() == Some(&plan.status) {
+    if stored == Some(&plan.status) {
         return Ok(());
     }
-    let api: Api<Database> = Api::namespaced(client.clone(), namespace);
+    let api: Api<Database> = Api::namespaced(client.clone(), &database.namespace().unwrap_or_default());
     let name = database.name_any();
-    let mut status = json!({ "status": with_gone(&json!(database.status), json!(plan.status)) });
+    let mut status = json!({ "status": with_gone(&json!(stored), json!(plan.status)) });
     if let Some(revision) = revision {
         status["metadata"] = json!({ "resourceVersion": revision });
     }
@@ -163,7 +173,7 @@ async fn tell(
 
 impl StepError {
     fn is_refusal(&self) -> bool {
-        matches!(self, Self::Agent(AgentError::Refused { .. } | AgentError::Stranger(_)))
+        matches!(self, Self::Agent(AgentError::Refused { .. } | AgentError::NotReady(_) | AgentError::Stranger(_)))
     }
 
     /// What has become of something that counts once.

@@ -301,6 +301,18 @@ pub struct Switchover {
     pub asked: String,
     /// What has become of it.
     pub says: String,
+    /// Set while the switchover waits for a replica or a lock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<SwitchoverWait>,
+}
+
+/// A switchover that the controller will request again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SwitchoverWait {
+    /// The pod of the primary. The request is dropped if another pod becomes primary.
+    pub primary: String,
+    /// The time of the first attempt.
+    pub since: String,
 }
 
 /// A restore in place that somebody has asked for.

@@ -1,7 +1,9 @@
 //! A change of primary that somebody asks for by an annotation of the Database: who may change the object may do that, and nobody needs a
 //! password of the cluster for it.
 
-use super::kind::{Database, Switchover};
+use jiff::{SignedDuration, Timestamp};
+
+use super::kind::{Database, Switchover, SwitchoverWait};
 use super::plan::{Step, name, server};
 use super::state::Seen;
 
@@ -11,15 +13,23 @@ pub const SWITCHOVER: &str = "regent.dev/switchover";
 const HANDS_OVER: &str = " hands over";
 /// Whoever is best.
 const ANY: &str = "any";
+/// How long a switchover waits for a replica or a lock.
+const MAX_WAIT: SignedDuration = SignedDuration::from_secs(60);
 
 /// The wish that is not carried out yet, and what is written down of it before: it counts once, even if its end is never known.
 pub(super) fn step(database: &Database, seen: &Seen) -> (Option<Step>, Option<Switchover>) {
     let known = database.status.as_ref().and_then(|status| status.switchover.clone());
     let annotations = database.metadata.annotations.as_ref();
-    let Some(asked) = annotations.and_then(|annotations| annotations.get(SWITCHOVER)) else { return (None, known) };
-    let done = |says: &str| Some(Switchover { asked: asked.clone(), says: says.to_owned() });
+    let Some(asked) = annotations.and_then(|annotations| annotations.get(SWITCHOVER)) else {
+        return (None, known.map(cancelled));
+    };
+    let done = |says: &str| Some(Switchover { asked: asked.clone(), says: says.to_owned(), waiting: None });
     let primary = seen.view.as_ref().and_then(server);
-    if let Some(told) = known.as_ref().filter(|known| known.asked == *asked) {
+    if let Some(wait) = waiting(database, asked) {
+        if primary.is_some_and(|primary| primary != wait.primary) {
+            return (None, done("refused: the primary changed while the switchover waited"));
+        }
+    } else if let Some(told) = known.as_ref().filter(|known| known.asked == *asked) {
         let former = told.says.strip_suffix(HANDS_OVER);
         return match primary.filter(|primary| former.is_some_and(|former| former != *primary)) {
             Some(primary) => (None, done(&format!("{primary} is primary"))),
@@ -44,6 +54,28 @@ pub(super) fn step(database: &Database, seen: &Seen) -> (Option<Step>, Option<Sw
     (Some(Step::HandOver { pod: primary.to_owned(), to }), done(&format!("{primary}{HANDS_OVER}")))
 }
 
+/// The status after the agent of `primary` has declined the request `asked` for now, because of `blocker`.
+pub(super) fn postponed(database: &Database, asked: String, primary: String, blocker: &str, now: Timestamp) -> Switchover {
+    let since = waiting(database, &asked).and_then(|wait| wait.since.parse().ok()).unwrap_or(now);
+    if now.duration_since(since) >= MAX_WAIT {
+        return Switchover { asked, says: format!("refused: the switchover would stall writes: {blocker}"), waiting: None };
+    }
+    let waiting = Some(SwitchoverWait { primary, since: since.to_string() });
+    Switchover { asked, says: format!("waiting, writes continue: {blocker}"), waiting }
+}
+
+fn waiting<'a>(database: &'a Database, asked: &str) -> Option<&'a SwitchoverWait> {
+    database.status.as_ref()?.switchover.as_ref().filter(|known| known.asked == asked)?.waiting.as_ref()
+}
+
+/// Removing the annotation cancels a switchover that waits.
+fn cancelled(mut switchover: Switchover) -> Switchover {
+    if switchover.waiting.take().is_some() {
+        "cancelled: the annotation was removed".clone_into(&mut switchover.says);
+    }
+    switchover
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -52,19 +84,54 @@ mod tests {
     use super::*;
     use crate::cluster::members::{Member, View};
 
+    const START: Timestamp = Timestamp::UNIX_EPOCH;
+
+    fn with_primary(primary: u64) -> Seen {
+        let state = |id| if id == primary { "running" } else { "streaming" };
+        let member = |id| Member { id, name: format!("shop-{id}"), state: state(id).to_owned(), ..Member::default() };
+        let view = View { leader: Some(0), primary: Some(primary), life: 0, kept_by: None, members: vec![member(0), member(1)] };
+        Seen { view: Some(view), ..Seen::default() }
+    }
+
+    fn shop() -> Database {
+        Database::new("shop", serde_json::from_value(json!({ "engine": "mysql" })).unwrap())
+    }
+
+    /// A database whose switchover was declined at each of these seconds.
+    fn declined_at(seconds: &[i64]) -> Database {
+        let mut database = shop();
+        database.metadata.annotations = Some([(SWITCHOVER.to_owned(), ANY.to_owned())].into());
+        for second in seconds {
+            let now = START + SignedDuration::from_secs(*second);
+            let switchover = Some(postponed(&database, ANY.to_owned(), "shop-0".to_owned(), "replay is blocked", now));
+            database.status = Some(DatabaseStatus { switchover, ..DatabaseStatus::default() });
+        }
+        database
+    }
+
+    #[test]
+    fn a_blocked_switchover_is_requested_again_for_a_minute() {
+        let (request, status) = step(&declined_at(&[0, 59]), &with_primary(0));
+        assert_eq!(request, Some(Step::HandOver { pod: "shop-0".to_owned(), to: None }));
+        assert_eq!(status.unwrap().waiting, None, "a request with an unknown outcome must not be repeated");
+
+        let (request, status) = step(&declined_at(&[0, 59, 60]), &with_primary(0));
+        assert_eq!(request, None);
+        assert_eq!(status.unwrap().says, "refused: the switchover would stall writes: replay is blocked");
+    }
+
+    #[test]
+    fn a_failover_or_a_removed_annotation_ends_the_wait() {
+        let mut unannotated = declined_at(&[0]);
+        unannotated.metadata.annotations = None;
+        for (request, status) in [step(&declined_at(&[0]), &with_primary(1)), step(&unannotated, &with_primary(0))] {
+            assert_eq!((request, status.unwrap().waiting), (None, None));
+        }
+    }
+
     #[test]
     fn each_wish_counts_once_and_one_that_cannot_be_says_why() {
-        let member =
-            |id: u64, state: &str| Member { id, name: format!("shop-{id}"), state: state.to_owned(), ..Member::default() };
-        let view = View {
-            leader: Some(0),
-            primary: Some(0),
-            life: 0,
-            kept_by: None,
-            members: vec![member(0, "running"), member(1, "streaming")],
-        };
-        let seen = Seen { view: Some(view), ..Seen::default() };
-        let mut database = Database::new("shop", serde_json::from_value(json!({ "engine": "mysql" })).unwrap());
+        let (seen, mut database) = (with_primary(0), shop());
         let ask = |database: &mut Database, wish: &str| {
             database.metadata.annotations = Some([(SWITCHOVER.to_owned(), wish.to_owned())].into());
             step(database, &seen)
@@ -77,9 +144,6 @@ mod tests {
         assert!(ask(&mut database, "shop-7").1.is_some_and(|noted| noted.says.contains("no member 'shop-7'")));
         database.status = Some(DatabaseStatus { switchover: noted, ..DatabaseStatus::default() });
         assert_eq!(ask(&mut database, "shop-1/2").0, None);
-        let mut later = seen.clone();
-        let view = later.view.as_mut().unwrap();
-        (view.primary, view.members[0].state, view.members[1].state) = (Some(1), "streaming".to_owned(), "running".to_owned());
-        assert_eq!(step(&database, &later).1.map(|noted| noted.says), Some("shop-1 is primary".to_owned()));
+        assert_eq!(step(&database, &with_primary(1)).1.map(|noted| noted.says), Some("shop-1 is primary".to_owned()));
     }
 }
