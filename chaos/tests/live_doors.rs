@@ -102,7 +102,7 @@ async fn router(cluster: &Cluster, id: MemberId, name: &str, label: &str) -> Res
 }
 
 async fn withstands(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
-    let before = cluster.wait_healthy(cluster.patience()).await?;
+    let before = cluster.wait_bootstrapped().await?;
     let primary = before.primary.context("a primary")?;
     let targets = Arc::new(Targets::of(cluster)?);
     prepare_table(&targets, FIRST_TABLE).await?;

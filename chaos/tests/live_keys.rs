@@ -66,7 +66,7 @@ fn path(path: &Path) -> Result<&str> {
 }
 
 async fn everything_is_changed(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
-    let before = cluster.wait_healthy(cluster.patience()).await?;
+    let before = cluster.wait_bootstrapped().await?;
     let targets = Arc::new(Targets::of(cluster)?);
     prepare_table(&targets, FIRST_TABLE).await?;
     let workload = Workload::start(&targets, &record, Load::light())?;
@@ -103,7 +103,7 @@ fn by_certificate(cluster: &Cluster, at: MemberId, dir: &Path, name: &str) -> Re
 
 /// A member's certificate gives a right, and none once the member was removed.
 async fn who_was_removed_is_out(cluster: &Cluster) -> Result<()> {
-    let primary = cluster.wait_healthy(cluster.patience()).await?.primary.context("a primary")?;
+    let primary = cluster.wait_bootstrapped().await?.primary.context("a primary")?;
     let gone = (1..=3).map(MemberId).find(|id| *id != primary).context("a replica")?;
     let name = cluster.member(gone)?.name.clone();
     let by_its_own = || by_certificate(cluster, primary, &cluster.tls_dir(), &name);
@@ -235,7 +235,7 @@ fn a_removed_members_certificate_opens_nothing() {
 }
 
 async fn a_stranger_answers(cluster: &Cluster) -> Result<()> {
-    cluster.wait_healthy(cluster.patience()).await?;
+    cluster.wait_bootstrapped().await?;
     done(&regentctl(cluster, &["--token-file", path(&cluster.token_file())?, "pause"])?)?;
     stranger::hears_nothing(cluster).await
 }

@@ -141,7 +141,7 @@ fn tells(path: &Path, epoch: Epoch, words: &str) -> bool {
 }
 
 async fn watch(cluster: &Cluster) -> Result<()> {
-    let view = cluster.wait_healthy(cluster.patience()).await?;
+    let view = cluster.wait_bootstrapped().await?;
     let old = view.primary.context("a primary")?;
     let balancer = Balancer::start(cluster)?;
     balancer.until_it_leads(old, &all_but(cluster, old)).await?;

@@ -104,6 +104,14 @@ impl Cluster {
         self.wait_for("health", deadline, |view| missing_for_health(view, self)).await
     }
 
+    /// Waits until a new cluster is healthy. That takes longer than a failover, because each replica is cloned first.
+    ///
+    /// # Errors
+    /// The last view.
+    pub async fn wait_bootstrapped(&self) -> Result<ClusterView> {
+        self.wait_healthy(Duration::from_secs(180)).await
+    }
+
     /// Waits until a primary serves in an epoch later than this one.
     ///
     /// # Errors

@@ -25,7 +25,7 @@ use crate::error::{EngineError, Fault};
 use crate::first_start;
 use crate::host::Host;
 use crate::my_homes;
-use crate::my_session::{Call, Session, literal};
+use crate::my_session::{Call, Session, SqlError, literal};
 use crate::types::Donor;
 use crate::{Engine as _, people};
 
@@ -50,6 +50,12 @@ pub(super) const REMOVE: Duration = Duration::from_secs(3600);
 pub(super) const COPY: Duration = Duration::from_secs(30 * 24 * 3600);
 
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
+
+/// How long a copier waits for a donor that serves another clone.
+const DONOR_WAIT: Duration = Duration::from_secs(60);
+const DONOR_RETRY: Duration = Duration::from_secs(1);
+/// The donor's `ER_CLONE_TOO_MANY_CONCURRENT_CLONES`. The recipient reports that number only in the text of its own error.
+const DONOR_BUSY: &str = " 3634 :";
 
 /// Room beside the donor's data: redo log, undo growth.
 const SPARE_BYTES: u64 = 256 << 20;
@@ -236,12 +242,24 @@ impl Mysql {
             literal(self.config.replication_password.reveal()),
             literal(&target.to_string_lossy()),
         );
-        session.run(&call, &sql).await.map_err(|failed| {
+        clone_when_free(session, &call, &sql).await.map_err(|failed| {
             // 3862 carries the donor's words.
             let refused = ["Access denied", "offline mode", "locked"].iter().any(|words| failed.error.detail.contains(words));
             let fault = if refused { Fault::Refused } else { failed.error.fault };
             EngineError { fault, ..failed.error }
         })
+    }
+}
+
+/// A donor serves one clone at a time, and the replicas of a new cluster ask at once. Waiting is cheaper than a new copier.
+async fn clone_when_free(session: &mut Session, call: &Call, sql: &str) -> Result<(), SqlError> {
+    let until = Instant::now() + DONOR_WAIT;
+    loop {
+        match session.run(call, sql).await {
+            Err(failed) if failed.error.detail.contains(DONOR_BUSY) && Instant::now() < until => {}
+            result => return result,
+        }
+        tokio::time::sleep(DONOR_RETRY).await;
     }
 }
 

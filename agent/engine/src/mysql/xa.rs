@@ -24,6 +24,7 @@ const LOOK: Duration = Duration::from_millis(2);
 /// Kept back of a call's time to open writes again.
 const RESERVE: Duration = Duration::from_millis(500);
 
+/// Unlike [`my_clients::IS_CLIENT`], this includes killed sessions: they can decide an XA transaction until they have ended.
 const CLIENTS: &str = "SELECT ID AS id FROM performance_schema.processlist \
      WHERE USER NOT IN ('system user', 'event_scheduler', 'regent', 'regent_clone') AND USER NOT LIKE 'regent\\_m%' AND COMMAND <> 'Daemon'";
 
