@@ -56,7 +56,7 @@ pub async fn run(options: &Options) -> Result<Verdict> {
     run_on(&hosts, options, &programs, &scratch).await
 }
 
-async fn run_on(platform: &impl Platform, options: &Options, programs: &Path, scratch: &Scratch) -> Result<Verdict> {
+async fn run_on<P: Platform>(platform: &P, options: &Options, programs: &Path, scratch: &Scratch) -> Result<Verdict> {
     let view = platform.wait_healthy().await?;
     let targets = platform.targets().await?;
     Table::open(&targets, &view).await?.recreate().await?;
@@ -75,7 +75,7 @@ async fn run_on(platform: &impl Platform, options: &Options, programs: &Path, sc
     let mut checks = vec![("every pool recovers", played), ("no acknowledged write is lost", report.data_verdict())];
     if !options.no_time_limits {
         checks.push(("a switchover answers every commit", report.commit_verdict()));
-        checks.push(("recovery is in time", report.recovery_verdict()));
+        checks.push(("recovery is in time", report.recovery_verdict(P::SERVICE_DELAY)));
     }
     let mut verdict = Verdict::Passed;
     for (name, check) in checks {

@@ -27,6 +27,10 @@ pub(super) fn command(client: Client, programs: &Path) -> Command {
     };
     let mut command = Process::command(program);
     command.args(arguments).current_dir(dir);
+    if client == Client::Sqlalchemy {
+        // PyMySQL parses the system's CA bundle for each connection, though it verifies nothing. That would starve the servers too.
+        command.env("SSL_CERT_FILE", "/dev/null");
+    }
     command
 }
 

@@ -11,7 +11,7 @@ use regent_core::view::ClusterView;
 use regent_core::{Epoch, MemberId, Settings};
 
 use super::proxies::{self, Proxy};
-use super::service::Service;
+use super::service::{self, Service};
 use super::{DEADLINE, Fault, Options, Platform, Route};
 use crate::cluster::{Cluster, Isolation, Part, Scratch};
 use crate::ensure_in_time;
@@ -64,6 +64,8 @@ impl Hosts {
 }
 
 impl Platform for Hosts {
+    const SERVICE_DELAY: Duration = service::DELAY;
+
     fn settings(&self) -> &Settings {
         self.cluster.settings()
     }

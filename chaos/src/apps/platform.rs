@@ -15,6 +15,9 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(300);
 
 /// A cluster on hosts or on Kubernetes.
 pub(crate) trait Platform {
+    /// How long the suite itself keeps the Service on the former primary. No pool can recover in that time.
+    const SERVICE_DELAY: Duration;
+
     fn settings(&self) -> &Settings;
 
     /// The addresses to which clients connect.

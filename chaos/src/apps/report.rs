@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
 
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{CellAlignment, Table};
@@ -15,8 +16,6 @@ use crate::verdict::Verdict;
 
 /// Every pool must recover this soon after the promotion.
 const RECOVERY_LIMIT_MS: u64 = 2000;
-/// The documented connect timeout of the drivers. libpq accepts no lower value.
-const CONNECT_TIMEOUT_MS: u64 = 2000;
 
 #[derive(Serialize)]
 pub(super) struct Report(Vec<PoolRound>);
@@ -51,17 +50,17 @@ impl Report {
         self.violations(PoolRound::lost_writes).map_or(Verdict::Passed, Verdict::Failed)
     }
 
-    /// Fails if a switchover reported an error for a commit that succeeded.
+    /// Fails if a planned change of primary reported an error for a commit that succeeded.
     pub(super) fn commit_verdict(&self) -> Verdict {
         self.violations(PoolRound::unanswered_commits).map_or(Verdict::Passed, Verdict::Failed)
     }
 
-    /// Times out if a pool recovered late.
-    pub(super) fn recovery_verdict(&self) -> Verdict {
-        self.violations(PoolRound::late_recovery).map_or(Verdict::Passed, Verdict::TimedOut)
+    /// Times out if a pool recovered late. See [`super::Platform::SERVICE_DELAY`].
+    pub(super) fn recovery_verdict(&self, service_delay: Duration) -> Verdict {
+        self.violations(|one| one.late_recovery(service_delay)).map_or(Verdict::Passed, Verdict::TimedOut)
     }
 
-    fn violations(&self, check: fn(&PoolRound) -> Option<String>) -> Option<String> {
+    fn violations(&self, check: impl Fn(&PoolRound) -> Option<String>) -> Option<String> {
         let describe = |one: &PoolRound| Some(format!("{}, round {}: {} {}", one.fault, one.round, one.pool, check(one)?));
         let lines: Vec<String> = self.0.iter().filter_map(describe).collect();
         (!lines.is_empty()).then(|| lines.join("\n  "))
@@ -76,13 +75,12 @@ impl PoolRound {
 
     fn unanswered_commits(&self) -> Option<String> {
         let count = self.measured.failed_but_committed.len();
-        (self.fault == Fault::Switchover && count > 0).then(|| format!("got an error for {count} successful commits"))
+        let is_planned = matches!(self.fault, Fault::Switchover | Fault::RollingRestart);
+        (is_planned && count > 0).then(|| format!("got an error for {count} successful commits"))
     }
 
-    fn late_recovery(&self) -> Option<String> {
-        // A connection attempt that was sent to the lost node just before the Service moved ends only by its timeout.
-        let attempt_hangs = self.fault == Fault::NodeLoss && self.pool.path == Route::Service;
-        let limit_ms = RECOVERY_LIMIT_MS + if attempt_hangs { CONNECT_TIMEOUT_MS } else { 0 };
+    fn late_recovery(&self, service_delay: Duration) -> Option<String> {
+        let limit_ms = RECOVERY_LIMIT_MS + if self.pool.path == Route::Service { service_delay.as_millis() as u64 } else { 0 };
         let Some(ms) = self.measured.recovery_ms else { return Some("did not recover".into()) };
         (ms > limit_ms).then(|| format!("recovered after {ms} ms (limit {limit_ms} ms)"))
     }
@@ -139,19 +137,18 @@ mod tests {
     fn an_error_for_a_successful_commit_fails_a_switchover_but_not_a_crash() {
         let measured = Measurement { failed_but_committed: vec![7], ..Measurement::default() };
         assert_eq!(report(Fault::Crash, Route::Router, measured.clone()).commit_verdict(), Verdict::Passed);
-        assert!(matches!(report(Fault::Switchover, Route::Router, measured).commit_verdict(), Verdict::Failed(_)));
+        for fault in [Fault::Switchover, Fault::RollingRestart] {
+            assert!(matches!(report(fault, Route::Router, measured.clone()).commit_verdict(), Verdict::Failed(_)));
+        }
     }
 
     #[test]
-    fn only_node_loss_behind_a_service_may_take_more_than_two_seconds() {
-        let limits = [
-            (Fault::Crash, Route::Service, 2000),
-            (Fault::NodeLoss, Route::Router, 2000),
-            (Fault::NodeLoss, Route::Service, 4000),
-        ];
-        for (fault, path, limit_ms) in limits {
-            let after =
-                |ms| report(fault, path, Measurement { recovery_ms: Some(ms), ..Measurement::default() }).recovery_verdict();
+    fn only_a_service_that_is_delayed_on_purpose_may_take_more_than_two_seconds() {
+        for (path, delay_s, limit_ms) in [(Route::Service, 0, 2000), (Route::Router, 1, 2000), (Route::Service, 1, 3000)] {
+            let after = |ms| {
+                let measured = Measurement { recovery_ms: Some(ms), ..Measurement::default() };
+                report(Fault::NodeLoss, path, measured).recovery_verdict(Duration::from_secs(delay_s))
+            };
             assert_eq!(after(limit_ms), Verdict::Passed);
             assert!(matches!(after(limit_ms + 1), Verdict::TimedOut(_)));
         }

@@ -15,8 +15,8 @@ use crate::cluster::{Cluster, Member, Nat, get_at};
 
 const POLL: Duration = Duration::from_millis(100);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
-/// With [`POLL`], this adds up to kube-proxy's default `minSyncPeriod` of one second.
-const DELAY: Duration = Duration::from_millis(900);
+/// kube-proxy's default `minSyncPeriod`: its delay in a cluster whose Services change all the time.
+pub(super) const DELAY: Duration = Duration::from_secs(1);
 
 pub(super) struct Service {
     pub(super) address: SocketAddr,
@@ -42,7 +42,7 @@ async fn follow_promotions(member: Member, nat: Arc<Nat>) {
     loop {
         let is_primary = matches!(timeout(CHECK_TIMEOUT, get_at(api, "/primary")).await, Ok(Ok((200, _))));
         if is_primary && !was_primary {
-            sleep(DELAY).await;
+            sleep(DELAY.saturating_sub(POLL)).await;
             let nat = Arc::clone(&nat);
             if let Ok(Err(error)) = spawn_blocking(move || nat.point_to(database)).await {
                 tracing::error!("cannot move the Service to {}: {error:#}", member.name);

@@ -1,6 +1,7 @@
 //! The stock client scenario ([`crate::apps`]) on the StatefulSet that `chaos/kube/demo.sh` installs.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args as _, FromArgMatches as _};
@@ -46,6 +47,8 @@ impl Kubernetes {
 }
 
 impl Platform for Kubernetes {
+    const SERVICE_DELAY: Duration = Duration::ZERO;
+
     fn settings(&self) -> &Settings {
         &self.setting.settings
     }
