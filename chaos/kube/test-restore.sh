@@ -36,6 +36,8 @@ dropped() { ! sql 'SELECT count(*) FROM orders' && sql 'SELECT 1'; }
 restarted() {
   inside get pod shop-2 -o json | jq -e '.status.initContainerStatuses[] | select(.name == "regent-archive") | .restartCount > 0'
 }
+# The exit status is 0 while the first base backup is still running.
+restorable() { ctl backup status -o json | jq -e '.restorable_ms != null'; }
 ended() { ctl restore --status -o json | jq -e '.over and .error == ""'; }
 
 play() {
@@ -47,7 +49,7 @@ play() {
   sql 'CREATE TABLE orders (id int PRIMARY KEY)'
   sql 'INSERT INTO orders VALUES (1), (2), (3), (4)'
   took 'three members'
-  within 240 'a first backup, and the log behind it' ctl backup status
+  within 240 'a first backup, and the log behind it' restorable
   took 'restorable'
   sleep 2
   local at asked
