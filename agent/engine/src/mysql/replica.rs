@@ -29,6 +29,9 @@ const NUDGE: Duration = Duration::from_millis(15);
 /// How long `follow` stays to see the receiver connected.
 pub(super) const ATTACH: Duration = Duration::from_secs(3);
 
+/// The primary may be dead, and a failover then waits for this query.
+const ASK_PRIMARY: Duration = Duration::from_secs(2);
+
 /// In a replica a semi-sync source blocks the applier.
 const SOURCE_OFF: &str = "SET GLOBAL rpl_semi_sync_source_enabled = OFF";
 
@@ -92,7 +95,7 @@ impl Mysql {
         }
         self.see_our_tables(&state, call).await?;
         // Nothing is changed yet: a primary that does not answer is no reason to end this server.
-        self.compare_histories(&state, upstream, call).await.map_err(|error| match error.fault {
+        self.compare_histories(&state, upstream, &call.within(ASK_PRIMARY)).await.map_err(|error| match error.fault {
             Fault::Timeout => call.error(Fault::Unreachable, error.detail),
             _ => error,
         })?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use regent_core::member::OpOutcome;
 use regent_core::message::{PeerReply, PeerRequest};
-use regent_core::{MemberId, Position};
+use regent_core::{EngineKind, MemberId, Position};
 use regent_engine::{EngineError, Fault, Upstream};
 use regent_supervisor::protocol::{Ask, Job};
 use tokio::time::{Instant, sleep};
@@ -19,6 +19,8 @@ const REMOVE_OLD: Duration = Duration::from_secs(60);
 /// How long a replica's history may look longer than its primary's, before that is believed: the primary's own report of its
 /// position may be as old as its status interval.
 const BELIEVE_DIVERGED: Duration = Duration::from_secs(3);
+/// MySQL's `START REPLICA` starts the applier workers one by one, which takes seconds on a busy machine.
+const MYSQL_START_REPLICA: Duration = Duration::from_secs(30);
 
 // === impl Operator ===
 
@@ -68,7 +70,7 @@ impl Operator {
         if let Some(site) = site {
             self.change_source(site, &upstream).await?;
         }
-        self.engine.follow(&upstream, SHORT).await?;
+        self.start_replication(&upstream).await?;
         if let Some((site, now)) = site.zip(now) {
             site.follows(now, &state).await;
         }
@@ -76,6 +78,14 @@ impl Operator {
         self.claim();
         self.forget_replaced_directory();
         Ok(OpOutcome::Done)
+    }
+
+    /// After a timeout the agent kills the server, and a restarted server is no faster. A slow one therefore gets time.
+    async fn start_replication(&self, upstream: &Upstream) -> Result<(), EngineError> {
+        if self.engine.kind() != EngineKind::Mysql {
+            return self.engine.follow(upstream, SHORT).await;
+        }
+        until_superseded(self.engine.follow(upstream, MYSQL_START_REPLICA), &upstream.superseded, SHORT).await
     }
 
     /// The copy follows: what it replaced is of no use any more, and its room is needed.
@@ -161,5 +171,40 @@ impl Operator {
             Some(held) => Err(EngineError::new("follow", Fault::Diverged, format!("holds {mine}, the primary holds {held}"))),
             None => Err(EngineError::new("follow", Fault::Refused, format!("{primary} does not tell what it holds yet"))),
         }
+    }
+}
+
+/// Abandons `work` once it has had `grace` and a newer order waits. That order may be part of a failover.
+async fn until_superseded(
+    work: impl Future<Output = Result<(), EngineError>>,
+    superseded: &CancellationToken,
+    grace: Duration,
+) -> Result<(), EngineError> {
+    tokio::select! {
+        biased;
+        result = work => result,
+        _ = async { tokio::join!(sleep(grace), superseded.cancelled()) } => {
+            Err(EngineError::new("follow", Fault::Timeout, "replication has not started yet, and a newer order waits"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn slow_start() -> Result<(), EngineError> {
+        sleep(Duration::from_millis(20)).await;
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn a_slow_start_is_abandoned_only_after_its_grace_and_for_a_newer_order() {
+        let superseded = CancellationToken::new();
+        assert!(until_superseded(slow_start(), &superseded, Duration::ZERO).await.is_ok());
+        superseded.cancel();
+        assert!(until_superseded(slow_start(), &superseded, SHORT).await.is_ok());
+        let abandoned = until_superseded(std::future::pending(), &superseded, Duration::ZERO).await;
+        assert_eq!(abandoned.map_err(|error| error.fault), Err(Fault::Timeout));
     }
 }
