@@ -118,7 +118,7 @@ impl Postgres {
             self.yield_slots(&mut session, &upstream.members).await;
             let old = receiver_pid(&mut session).await?;
             self.reread(&mut session, HOLD_UP_FOLLOWER).await?;
-            wait_for_end_of(&mut session, &old).await?;
+            wait_for_end_of(&mut session, &old, upstream, &self.application_name(upstream.acknowledges)).await?;
             tracing::info!(primary = %upstream.member, acknowledges = upstream.acknowledges, "following");
         } else if changed || is_new {
             self.reload(&mut session).await?;
@@ -195,15 +195,19 @@ impl Postgres {
         paused
     }
 
+    fn application_name(&self, acknowledges: bool) -> String {
+        format!("{}{}", replication_account(self.config.member), if acknowledges { "" } else { ASYNC_SUFFIX })
+    }
+
     /// The connection string. The password is in a file, so that it is in no setting, statement or log.
     pub(super) fn conninfo(&self, host: &str, port: u16, acknowledges: bool) -> String {
         let account = replication_account(self.config.member);
-        let suffix = if acknowledges { "" } else { ASYNC_SUFFIX };
+        let name = self.application_name(acknowledges);
         let source = self.config.wire.source();
         let anchors = wire::anchors_path(&self.config.data_dir, source.unwrap_or_default());
         let value = |text: &str| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"));
         format!(
-            "host={} port={port} user={account} application_name={account}{suffix} passfile={} dbname={} {} \
+            "host={} port={port} user={account} application_name={name} passfile={} dbname={} {} \
              gssencmode=disable connect_timeout=2 keepalives=1 keepalives_idle=2 keepalives_interval=1 keepalives_count=3 \
              tcp_user_timeout=5000 options='-c wal_sender_timeout=5s -c tcp_user_timeout=10s'",
             value(host),
@@ -321,8 +325,16 @@ async fn receiver_pid(session: &mut Lease<'_>) -> Result<String, EngineError> {
 }
 
 /// Waits until the receiver with the old settings is gone: it acknowledges under its old name until then.
-async fn wait_for_end_of(session: &mut Lease<'_>, old: &str) -> Result<(), EngineError> {
-    while old != "0" && receiver_pid(session).await? == old {
+///
+/// A concurrent reload, as for a renewed certificate, can apply the new settings early. `old` is then the new receiver, and stays.
+async fn wait_for_end_of(session: &mut Lease<'_>, old: &str, upstream: &Upstream, name: &str) -> Result<(), EngineError> {
+    let new_receiver = format!(
+        "SELECT pid FROM pg_stat_wal_receiver WHERE sender_host = {} AND sender_port = {} AND strpos(conninfo, {}) > 0",
+        literal(&upstream.host),
+        upstream.port,
+        literal(&format!(" application_name={name} ")),
+    );
+    while old != "0" && receiver_pid(session).await? == old && session.rows(&new_receiver).await?.is_empty() {
         session.call().pause(LOOK, "the old receiver to end").await?;
     }
     Ok(())

@@ -96,3 +96,25 @@ async fn what_people_say_of_tls_counts() {
     let told = member.engine.shown(&member.host, LONG).await.expect("look").judge("127.0.0.1");
     assert!(!told.speaks && told.trouble.contains("ssl"), "{told:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_starts_to_follow_while_its_certificate_is_renewed() {
+    let cluster = Cluster::new("pg-reloaded", 2).await;
+    let replica = &cluster.members[1];
+    let follow = async {
+        for _ in 0..10 {
+            replica.freeze().await;
+            cluster.follow(1, true).await;
+        }
+    };
+    let renew = async {
+        loop {
+            let new = replica.host.authority().issue(&["127.0.0.1".to_owned()], 10 * DAY).expect("a certificate");
+            replica.engine.renew_certificate(&replica.host, new, LONG).await.expect("renew");
+        }
+    };
+    tokio::select! {
+        () = follow => cluster.all_attached(0).await,
+        () = renew => {}
+    }
+}
