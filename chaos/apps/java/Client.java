@@ -39,6 +39,8 @@ public final class Client {
     pool.setJdbcUrl(pool.getJdbcUrl() + "?" + timeouts);
     // Each dead idle connection delays a request by this long. The default is 5 seconds.
     pool.setValidationTimeout(250);
+    // Without a test query, MySQL Connector/J rounds that timeout up to a second.
+    pool.setConnectionTestQuery("SELECT 1");
   }
 
   private static void work(DataSource pool, int worker, AtomicLong ids) {

@@ -34,6 +34,16 @@ pub(super) fn command(client: Client, programs: &Path) -> Command {
     command
 }
 
+/// How long the manual's driver timeouts let a worker wait for a lost node.
+pub(super) fn timeouts_ms(client: Client) -> u64 {
+    match client {
+        // One read and three idle connections per worker. Java waits for each timeout again when it closes a TLS socket.
+        Client::Hikari => 2 * (3000 + 3 * 250),
+        // One read, and one connection attempt that began before the Service moved.
+        Client::Sqlalchemy | Client::Node | Client::Go | Client::Pgbouncer => 3000 + 2000,
+    }
+}
+
 fn language(client: Client) -> &'static str {
     match client {
         Client::Hikari => "java",

@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::measure::{Measurement, Timeline};
 use super::pool::PoolName;
 use super::round::Round;
-use super::{Fault, Route};
+use super::{Fault, Route, client};
 use crate::verdict::Verdict;
 
 /// Every pool must recover this soon after the promotion.
@@ -79,8 +79,19 @@ impl PoolRound {
         (is_planned && count > 0).then(|| format!("got an error for {count} successful commits"))
     }
 
+    /// The time after the promotion in which the pool cannot reach the new primary, whatever Regent does.
+    fn unavoidable_ms(&self, service_delay: Duration) -> u64 {
+        if self.pool.path != Route::Service {
+            return 0;
+        }
+        // Behind a Service, nothing closes the connections to a lost node.
+        let Timeline { fault_ms, promoted_ms, .. } = self.timeline;
+        let hangs_until_ms = fault_ms + if self.fault == Fault::NodeLoss { client::timeouts_ms(self.pool.client) } else { 0 };
+        hangs_until_ms.saturating_sub(promoted_ms.unwrap_or(fault_ms)).max(service_delay.as_millis() as u64)
+    }
+
     fn late_recovery(&self, service_delay: Duration) -> Option<String> {
-        let limit_ms = RECOVERY_LIMIT_MS + if self.pool.path == Route::Service { service_delay.as_millis() as u64 } else { 0 };
+        let limit_ms = RECOVERY_LIMIT_MS + self.unavoidable_ms(service_delay);
         let Some(ms) = self.measured.recovery_ms else { return Some("did not recover".into()) };
         (ms > limit_ms).then(|| format!("recovered after {ms} ms (limit {limit_ms} ms)"))
     }
@@ -122,7 +133,7 @@ mod tests {
     use crate::apps::options::Client;
 
     fn report(fault: Fault, path: Route, measured: Measurement) -> Report {
-        let timeline = Timeline { fault_ms: 0, promoted_ms: Some(0), end_ms: 0 };
+        let timeline = Timeline { fault_ms: 0, promoted_ms: Some(3000), end_ms: 0 };
         Report(vec![PoolRound { fault, round: 1, pool: PoolName { path, client: Client::Go }, timeline, measured }])
     }
 
@@ -143,11 +154,17 @@ mod tests {
     }
 
     #[test]
-    fn only_a_service_that_is_delayed_on_purpose_may_take_more_than_two_seconds() {
-        for (path, delay_s, limit_ms) in [(Route::Service, 0, 2000), (Route::Router, 1, 2000), (Route::Service, 1, 3000)] {
+    fn only_a_delayed_service_or_the_drivers_timeouts_extend_the_two_seconds() {
+        let limits = [
+            (Fault::Crash, Route::Service, 0, 2000),
+            (Fault::Crash, Route::Service, 1, 3000),
+            (Fault::NodeLoss, Route::Router, 1, 2000),
+            (Fault::NodeLoss, Route::Service, 0, 4000),
+        ];
+        for (fault, path, delay_s, limit_ms) in limits {
             let after = |ms| {
                 let measured = Measurement { recovery_ms: Some(ms), ..Measurement::default() };
-                report(Fault::NodeLoss, path, measured).recovery_verdict(Duration::from_secs(delay_s))
+                report(fault, path, measured).recovery_verdict(Duration::from_secs(delay_s))
             };
             assert_eq!(after(limit_ms), Verdict::Passed);
             assert!(matches!(after(limit_ms + 1), Verdict::TimedOut(_)));
