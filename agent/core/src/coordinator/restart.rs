@@ -13,10 +13,8 @@ use crate::time::Clocks;
 const ROLLBACK_PATIENCE: Duration = Duration::from_secs(2);
 /// A former primary is restarted in place at once if no replica can follow it; before that, replicas have this time.
 const RESTART_PATIENCE: Duration = Duration::from_millis(500);
-/// With a longer estimated apply time, restarting the former primary is quicker than waiting for a replica.
-const WORTH_WAITING_MS: u64 = 10_000;
-/// The former primary restarts after this, whatever the estimate.
-const LONGEST_WAIT: Duration = Duration::from_secs(20);
+/// If a promotion will take longer than this in all, restarting the former primary is probably quicker.
+const WORTH_WAITING: Duration = Duration::from_secs(10);
 
 // === impl Coordinator ===
 
@@ -27,10 +25,12 @@ impl Coordinator {
         let Some(replacement) = &self.replacement else {
             return self.state.phase_of(self.state.epoch) == Some(&Phase::Appointed);
         };
-        let is_quick = |id| self.fresh_report(now, id).is_some_and(|report| report.apply_ms.unwrap_or(0) <= WORTH_WAITING_MS);
+        let left = WORTH_WAITING.saturating_sub(now.at_least_since(replacement.began));
+        let is_quick =
+            |id| self.fresh_report(now, id).is_some_and(|report| Duration::from_millis(report.apply_ms.unwrap_or(0)) < left);
         let comes = |id: &MemberId| self.state.is_candidate(*id) && replacement.applies(*id) && is_quick(*id);
         let answered = replacement.counted();
-        enough(&self.state, &answered) && answered.iter().any(comes) && now.at_least_since(replacement.began) < LONGEST_WAIT
+        enough(&self.state, &answered) && answered.iter().any(comes)
     }
 
     /// Whether the former primary is rather appointed again than `chosen`, for a bounded time:

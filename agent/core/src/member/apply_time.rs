@@ -11,7 +11,7 @@ use crate::time::Clocks;
 /// The apply rate is measured over this time.
 const WINDOW: Duration = Duration::from_secs(2);
 /// Bytes of row events per second, until a large transaction has been measured on this server.
-const DEFAULT_BYTE_RATE: f64 = 30e6;
+const DEFAULT_BYTE_RATE: f64 = 15e6;
 /// A smaller transaction is applied too quickly to be measured.
 const LARGE_BYTES: u64 = 32 << 20;
 /// An applier that has stood for this long is not expected to finish sooner than this.
@@ -115,8 +115,8 @@ mod tests {
 
     #[test]
     fn a_large_transaction_is_predicted_by_its_size_and_the_next_by_the_measured_rate() {
-        let observations = [(0, 7, 1, 150), (2000, 7, 1, 150), (10_000, 8, 0, 0), (20_000, 8, 1, 300)];
-        assert_eq!(estimates(observations), [5000, 3000, 0, 20_000]);
+        let observations = [(0, 7, 1, 150), (2000, 7, 1, 150), (5000, 8, 0, 0), (20_000, 8, 1, 300)];
+        assert_eq!(estimates(observations), [10_000, 8000, 0, 10_000]);
     }
 
     #[test]

@@ -67,7 +67,7 @@ fn a_forced_failover_waits_for_who_holds_more_and_not_for_ever() {
 
 #[test]
 fn the_former_primary_is_told_to_wait_unless_its_restart_would_be_quicker() {
-    for (ms, apply_ms, wanted) in [(5000, 4000, true), (5000, 60_000, false), (25_000, 4000, false)] {
+    for (ms, apply_ms, wanted) in [(5000, 4000, true), (5000, 6000, false), (11_000, 0, false)] {
         let mut failover = Failover::of(serving());
         failover.answer(ms, B, 12, Some(Unfit::Applies));
         let mut renew = renew(B, false);
