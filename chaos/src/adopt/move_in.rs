@@ -184,8 +184,7 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
         return Ok(());
     }
 
-    let plan = regentctl(cluster, &["take-over", "--dry-run"])?;
-    ensure!(plan.status.success() != by_hand, "the dry run: {}", words(&plan));
+    dry_run(cluster, by_hand).await?;
     let away = cluster.databases().last().map(|member| member.id).filter(|_| options.one_away);
     if let Some(away) = away {
         cluster.stop_member(away)?;
@@ -241,6 +240,19 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
     }
     ensure_in_time!(gap < GAP, "nobody could write for {gap:?}");
     Ok(())
+}
+
+/// The dry run must fail if the old server has to be closed by hand. Otherwise it must pass once the members have caught up.
+async fn dry_run(cluster: &Cluster, by_hand: bool) -> Result<()> {
+    let until = Instant::now() + WHOLE;
+    loop {
+        let plan = regentctl(cluster, &["take-over", "--dry-run"])?;
+        if plan.status.success() != by_hand {
+            return Ok(());
+        }
+        ensure!(!by_hand && Instant::now() < until, "the dry run: {}", words(&plan));
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
 }
 
 /// How often members have copied. A wrong position is healed by a copy, and would not show else.
