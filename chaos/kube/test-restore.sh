@@ -38,7 +38,7 @@ restarted() {
 }
 # The exit status is 0 while the first base backup is still running.
 restorable() { ctl backup status -o json | jq -e '.restorable_ms != null'; }
-ended() { ctl restore --status -o json | jq -e '.over and .error == ""'; }
+ended() { ctl restore --status -o json | jq -e .over; }
 
 play() {
   kubectl create namespace "$space" >/dev/null
@@ -69,6 +69,7 @@ play() {
   inside exec shop-2 -c regent-archive -- sh -c 'kill -KILL -1; kill -TERM 1' || true
   within 60 'the end of that container' restarted
   within 180 'the end of the restore' ended
+  ctl restore --status -o json | jq -e '.error == ""' >/dev/null || { look; fail 'the restore failed'; }
   within 30 'the table in the cluster that it was dropped in' rows 4
   took 'restored in place, though its container was killed in the middle'
   within 120 'three members of the restored data' members

@@ -52,7 +52,7 @@ impl Room {
     /// # Errors
     /// The volume cannot be looked at.
     pub(super) fn of(copy: &Path, runs: &[&Path]) -> anyhow::Result<Self> {
-        let folder = copy.ancestors().find(|path| path.is_dir()).unwrap_or_else(|| Path::new("/")).to_owned();
+        let folder = nearest_directory(copy).to_owned();
         let device = |path: &Path| std::fs::metadata(path).ok().map(|about| about.dev());
         let is_shared = runs.iter().any(|own| device(own) == device(&folder));
         let (_, size) = measure(&folder)?;
@@ -97,8 +97,14 @@ impl Room {
     }
 }
 
+fn nearest_directory(path: &Path) -> &Path {
+    path.ancestors().find(|path| path.is_dir()).unwrap_or_else(|| Path::new("/"))
+}
+
 /// What is free on the volume of a folder, and its size, bytes.
 fn measure(folder: &Path) -> anyhow::Result<(u64, u64)> {
+    // The folder may be the leftover of an interrupted run, which has been removed since.
+    let folder = nearest_directory(folder);
     let about = rustix::fs::statvfs(folder).with_context(|| format!("cannot measure {}", folder.display()))?;
     Ok((about.f_bavail.saturating_mul(about.f_frsize), about.f_blocks.saturating_mul(about.f_frsize)))
 }
@@ -117,6 +123,14 @@ mod tests {
         let copied = full.guard(std::future::pending::<anyhow::Result<()>>()).await;
         assert!(copied.expect_err("given up").to_string().contains("given up"));
         assert_eq!(Room::of(&dir.path().join("data"), &[]).expect("measured").keeps, 0, "nothing runs");
+    }
+
+    #[test]
+    fn free_space_is_known_after_the_leftover_of_an_interrupted_restore_is_removed() -> anyhow::Result<()> {
+        let leftover = tempfile::tempdir()?;
+        let room = Room::of(leftover.path(), &[])?;
+        leftover.close()?;
+        room.see(1)
     }
 
     #[test]
