@@ -7,6 +7,8 @@
 #   statefulset   a plain PostgreSQL StatefulSet, with faults injected through the Kubernetes API
 #   database      a Database resource
 #   apps          stock connection pools through the primary Service
+#
+# It tests a debug build, unless REGENT_IMAGE_ARCHIVE and REGENT_CHAOS_BIN name another build.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . chaos/verdict.sh
@@ -25,7 +27,7 @@ esac
 [ "$(id -u)" = 0 ] || skip 'nodes need root (namespaces, mounts, cgroups)'
 
 chaos/kube/build.sh >/dev/null
-use_debug_image "$PWD"
+[ -n "${REGENT_IMAGE_ARCHIVE:-}" ] || use_debug_image "$PWD"
 export REGENT_DEMO_SETTINGS='{"durability":"sync","lease_ms":9000,"rpc_timeout_ms":900,"stop_budget_ms":2250,"kill_budget_ms":900,"health_budget_ms":4500}'
 trap 'chaos/kube/down.sh --name "$name"' EXIT
 chaos/kube/demo.sh --name "$name" --engine "$engine" --keep --rounds 1 "${chaos[@]}" "${options[@]}" "$@"
