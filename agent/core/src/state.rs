@@ -404,6 +404,15 @@ impl ClusterState {
         Duration::from_millis(self.settings.health_budget_ms) * if self.can_fail_over() { 1 } else { 4 }
     }
 
+    /// How long the newest promotion may take. It doubles after each failed promotion in a row, up to sixteen times the setting.
+    /// With a fixed limit, overloaded members would be killed during promotion one after another, and none would ever serve.
+    #[must_use]
+    pub fn promotion_timeout(&self) -> Duration {
+        let since_last_primary = self.history.iter().rev().take_while(|entry| entry.outcome != Outcome::Served);
+        let failures = since_last_primary.filter(|entry| entry.outcome == Outcome::Failed).count();
+        Duration::from_millis(self.settings.failover.serving_timeout_ms) * (1 << failures.min(4))
+    }
+
     fn can_fail_over(&self) -> bool {
         self.sync.mode != SyncMode::Degraded && self.databases().count() > 1
     }

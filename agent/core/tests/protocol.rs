@@ -38,6 +38,8 @@ mod pace;
 mod preflight;
 #[path = "protocol/promises.rs"]
 mod promises;
+#[path = "protocol/promotion.rs"]
+mod promotion;
 #[path = "protocol/released_settings.rs"]
 mod released_settings;
 #[path = "protocol/replacing.rs"]

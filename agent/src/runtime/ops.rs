@@ -30,7 +30,7 @@ const CLAIM_ATTEMPTS: u32 = 5;
 const SHORT: Duration = Duration::from_secs(3);
 /// A primary tells what it does within this.
 const ASK_PRIMARY: Duration = Duration::from_millis(500);
-/// Promotion; the lease bounds it as well.
+/// The least deadline of a promotion. The lease bounds it as well.
 const PROMOTE: Duration = Duration::from_secs(10);
 /// A planned stop of writes.
 const DEMOTE: Duration = Duration::from_secs(4);
@@ -83,16 +83,7 @@ impl Operator {
                 let followed = self.follow(primary, (acknowledges, unsynced), primary_holds, mine, superseded).await;
                 followed.map_err(|error| self.or_kept(primary, error))
             }
-            Op::Promote { required_acks, timeline } => {
-                if let Some(next) = timeline {
-                    self.engine.pass_timelines(self.shared.host(), next, SHORT).await?;
-                }
-                let promoted = self.engine.promote(&self.rule(required_acks), PROMOTE).await;
-                promoted.map(|()| {
-                    self.claim();
-                    OpOutcome::Done
-                })
-            }
+            Op::Promote { required_acks, timeline } => self.promote(required_acks, timeline).await,
             Op::PrepareStop => self.engine.prepare_stop(DEMOTE).await.map(|()| OpOutcome::Done),
             Op::Demote => self.demote().await,
             Op::SoftFence => self.soft_fence().await,
@@ -101,6 +92,17 @@ impl Operator {
             Op::TakeIn { now, life, new } => Ok(self.take_in(Job::TakeIn { now, life, new }).await),
             Op::Reclone { donor, rewind } => self.reclone(donor, rewind).await.map(|()| OpOutcome::Done),
         }
+    }
+
+    async fn promote(&self, required_acks: u32, timeline: Option<u32>) -> Result<OpOutcome, EngineError> {
+        // The coordinator decides when to give up. Its timeout can be one doubling ahead of the state that this member has applied.
+        let deadline = PROMOTE.max(self.state.borrow().promotion_timeout() * 2);
+        if let Some(next) = timeline {
+            self.engine.pass_timelines(self.shared.host(), next, deadline).await?;
+        }
+        self.engine.promote(&self.rule(required_acks), deadline).await?;
+        self.claim();
+        Ok(OpOutcome::Done)
     }
 
     /// Only one answer says that nothing was changed: after all others it is done again.

@@ -68,7 +68,11 @@ impl Coordinator {
         }
         if primary.phase == Phase::Appointed {
             let since = self.appointed_at.filter(|(epoch, _)| *epoch == primary.epoch).map_or(self.elected_at, |(_, at)| at);
-            let patience = Duration::from_millis(settings.failover.serving_timeout_ms);
+            // The back-off is for a slow member, not for a dead one.
+            let patience = match self.fresh_report(now, primary.member) {
+                Some(_) => self.state.promotion_timeout(),
+                None => Duration::from_millis(settings.failover.serving_timeout_ms),
+            };
             let late = now.at_least_since(since) > patience;
             return late.then(|| (AppointReason::NotServing, format!("{} did not serve in time", primary.member)));
         }

@@ -1,0 +1,50 @@
+//! How long the coordinator waits for a promotion.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use regent_core::ClusterState;
+use regent_core::coordinator::{Coordinator, Input};
+use regent_core::state::{Applied, Command};
+
+use super::support::{A, B, C, appointment, at, freeze, renew, serving};
+
+fn appoint_a(state: &mut ClusterState) {
+    let command = Command::Appoint(appointment(state, A, 9, &[B, C]));
+    assert_eq!(state.apply(command), Applied::Changed);
+}
+
+fn after_failed_promotions(count: u32) -> ClusterState {
+    let mut state = serving();
+    (0..=count).for_each(|_| appoint_a(&mut state));
+    state
+}
+
+fn seconds_until_replaced(state: ClusterState, agent_reports: bool) -> u64 {
+    let mut coordinator = Coordinator::new(C, 5, Arc::new(state), at(0));
+    let replaced = (0..100_000).step_by(100).find(|ms| {
+        let report = agent_reports.then(|| Input::Renew { token: 1, renew: renew(A, false) });
+        let inputs = report.into_iter().chain([Input::Tick { wall_ms: 0 }]);
+        inputs.flat_map(|input| coordinator.step(at(*ms), input)).any(|output| freeze(&output).is_some())
+    });
+    replaced.expect("a replacement") / 1000
+}
+
+#[test]
+fn each_failed_promotion_doubles_the_timeout_up_to_a_limit() {
+    let seconds = [0, 1, 2, 9].map(|failures| seconds_until_replaced(after_failed_promotions(failures), true));
+    assert_eq!(seconds, [5, 10, 20, 80]);
+}
+
+#[test]
+fn a_silent_member_gets_no_extra_time() {
+    assert_eq!(seconds_until_replaced(after_failed_promotions(3), false), 5);
+}
+
+#[test]
+fn a_successful_promotion_resets_the_timeout() {
+    let mut state = after_failed_promotions(3);
+    state.apply(Command::Serving { member: A, epoch: state.epoch, phases_ms: BTreeMap::new() });
+    appoint_a(&mut state);
+    assert_eq!(seconds_until_replaced(state, true), 5);
+}
