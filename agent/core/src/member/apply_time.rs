@@ -10,6 +10,8 @@ use crate::time::Clocks;
 
 /// The apply rate is measured over this time.
 const WINDOW: Duration = Duration::from_secs(2);
+/// A shorter sample misleads: the first commits after a large transaction are far slower than the rest.
+const LEAST_SAMPLE: Duration = Duration::from_secs(1);
 /// Bytes of row events per second, until a large transaction has been measured on this server.
 const DEFAULT_BYTE_RATE: f64 = 15e6;
 /// A smaller transaction is applied too quickly to be measured.
@@ -57,7 +59,7 @@ impl ApplyTime {
     fn advanced(&mut self, now: Clocks, backlog: Backlog) -> Duration {
         self.learn(now, backlog);
         self.progress.retain(|(at, before)| now.at_least_since(*at) <= WINDOW && before.applied < backlog.applied);
-        let estimate = match self.progress.front() {
+        let estimate = match self.progress.front().filter(|(at, _)| now.at_least_since(*at) >= LEAST_SAMPLE) {
             _ if backlog.pending == 0 => Duration::ZERO,
             Some((at, before)) => {
                 let each = now.at_least_since(*at).as_secs_f64() / (backlog.applied - before.applied) as f64;
@@ -117,6 +119,11 @@ mod tests {
     fn a_large_transaction_is_predicted_by_its_size_and_the_next_by_the_measured_rate() {
         let observations = [(0, 7, 1, 150), (2000, 7, 1, 150), (5000, 8, 0, 0), (20_000, 8, 1, 300)];
         assert_eq!(estimates(observations), [10_000, 8000, 0, 10_000]);
+    }
+
+    #[test]
+    fn one_slow_commit_after_a_large_transaction_is_not_extrapolated() {
+        assert_eq!(estimates([(0, 7, 1, 150), (5000, 8, 500, 3), (5150, 9, 499, 3)]), [10_000, 102, 102]);
     }
 
     #[test]
