@@ -180,9 +180,7 @@ impl Coordinator {
             }
             Some(to) if fits(to).is_some() && late(to) => {
                 let lag_s = self.seen.get(&to).and_then(|seen| seen.report.lag_ms).unwrap_or(0) / 1000;
-                Some(format!(
-                    "{to} is {lag_s} s behind in applying, and writes would wait for it: ask again when it has caught up"
-                ))
+                Some(format!("{to} is {lag_s} s behind in applying, and writes would wait until it has caught up"))
             }
             Some(to) if fits(to).is_none() => {
                 Some(format!("{to} is not a healthy replica of the sync set that may be appointed"))
