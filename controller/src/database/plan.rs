@@ -160,7 +160,7 @@ pub fn plan(database: &Database, seen: &Seen, now: &str) -> Plan {
             }
             steps.extend(recovery::steps(database, seen, at));
             steps.extend(snapshots::steps(database, seen, at));
-            let (hand_over, noted) = switch::step(database, seen);
+            let (hand_over, noted) = switch::step(database, seen, at);
             switchover = noted;
             steps.extend(hand_over);
             let (bring_back, noted) = restore::step(database, seen);
@@ -173,7 +173,7 @@ pub fn plan(database: &Database, seen: &Seen, now: &str) -> Plan {
         Err(why) => {
             if database.status.is_none() {
                 // Wishes that it was made with count for nothing, also at the first look that is not refused.
-                (switchover, restore) = (switch::step(database, seen).1, restore::step(database, seen).1);
+                (switchover, restore) = (switch::step(database, seen, at).1, restore::step(database, seen).1);
             }
             course.tag.clear();
             course.told = database.status.as_ref().and_then(|status| status.upgrade.clone());

@@ -11,13 +11,15 @@ use super::state::Seen;
 pub const SWITCHOVER: &str = "regent.dev/switchover";
 /// What is said while the former primary is at it.
 const HANDS_OVER: &str = " hands over";
+/// Precedes the blocker in the status.
+const WAITING: &str = "waiting, writes continue: ";
 /// Whoever is best.
 const ANY: &str = "any";
 /// How long a switchover waits for a replica or a lock.
 const MAX_WAIT: SignedDuration = SignedDuration::from_secs(60);
 
 /// The wish that is not carried out yet, and what is written down of it before: it counts once, even if its end is never known.
-pub(super) fn step(database: &Database, seen: &Seen) -> (Option<Step>, Option<Switchover>) {
+pub(super) fn step(database: &Database, seen: &Seen, now: Timestamp) -> (Option<Step>, Option<Switchover>) {
     let known = database.status.as_ref().and_then(|status| status.switchover.clone());
     let annotations = database.metadata.annotations.as_ref();
     let Some(asked) = annotations.and_then(|annotations| annotations.get(SWITCHOVER)) else {
@@ -28,6 +30,11 @@ pub(super) fn step(database: &Database, seen: &Seen) -> (Option<Step>, Option<Sw
     if let Some(wait) = waiting(database, asked) {
         if primary.is_some_and(|primary| primary != wait.primary) {
             return (None, done("refused: the primary changed while the switchover waited"));
+        }
+        // The controller may have been down since the last attempt. Nobody expects a switchover that late.
+        if !wait.since.parse().is_ok_and(|since| now.duration_since(since) < MAX_WAIT) {
+            let blocker = known.as_ref().map_or("", |known| known.says.trim_start_matches(WAITING));
+            return (None, done(&format!("refused: the switchover would stall writes: {blocker}")));
         }
     } else if let Some(told) = known.as_ref().filter(|known| known.asked == *asked) {
         let former = told.says.strip_suffix(HANDS_OVER);
@@ -57,11 +64,8 @@ pub(super) fn step(database: &Database, seen: &Seen) -> (Option<Step>, Option<Sw
 /// The status after the agent of `primary` has declined the request `asked` for now, because of `blocker`.
 pub(super) fn postponed(database: &Database, asked: String, primary: String, blocker: &str, now: Timestamp) -> Switchover {
     let since = waiting(database, &asked).and_then(|wait| wait.since.parse().ok()).unwrap_or(now);
-    if now.duration_since(since) >= MAX_WAIT {
-        return Switchover { asked, says: format!("refused: the switchover would stall writes: {blocker}"), waiting: None };
-    }
     let waiting = Some(SwitchoverWait { primary, since: since.to_string() });
-    Switchover { asked, says: format!("waiting, writes continue: {blocker}"), waiting }
+    Switchover { asked, says: format!("{WAITING}{blocker}"), waiting }
 }
 
 fn waiting<'a>(database: &'a Database, asked: &str) -> Option<&'a SwitchoverWait> {
@@ -111,11 +115,11 @@ mod tests {
 
     #[test]
     fn a_blocked_switchover_is_requested_again_for_a_minute() {
-        let (request, status) = step(&declined_at(&[0, 59]), &with_primary(0));
+        let (request, status) = step(&declined_at(&[0, 30]), &with_primary(0), START + SignedDuration::from_secs(59));
         assert_eq!(request, Some(Step::HandOver { pod: "shop-0".to_owned(), to: None }));
         assert_eq!(status.unwrap().waiting, None, "a request with an unknown outcome must not be repeated");
 
-        let (request, status) = step(&declined_at(&[0, 59, 60]), &with_primary(0));
+        let (request, status) = step(&declined_at(&[0, 30]), &with_primary(0), START + MAX_WAIT);
         assert_eq!(request, None);
         assert_eq!(status.unwrap().says, "refused: the switchover would stall writes: replay is blocked");
     }
@@ -124,7 +128,8 @@ mod tests {
     fn a_failover_or_a_removed_annotation_ends_the_wait() {
         let mut unannotated = declined_at(&[0]);
         unannotated.metadata.annotations = None;
-        for (request, status) in [step(&declined_at(&[0]), &with_primary(1)), step(&unannotated, &with_primary(0))] {
+        for (request, status) in [step(&declined_at(&[0]), &with_primary(1), START), step(&unannotated, &with_primary(0), START)]
+        {
             assert_eq!((request, status.unwrap().waiting), (None, None));
         }
     }
@@ -134,7 +139,7 @@ mod tests {
         let (seen, mut database) = (with_primary(0), shop());
         let ask = |database: &mut Database, wish: &str| {
             database.metadata.annotations = Some([(SWITCHOVER.to_owned(), wish.to_owned())].into());
-            step(database, &seen)
+            step(database, &seen, START)
         };
         assert_eq!(ask(&mut database, "shop-1").0, None, "a manifest that is applied anew is no wish");
         database.status = Some(DatabaseStatus::default());
@@ -144,6 +149,6 @@ mod tests {
         assert!(ask(&mut database, "shop-7").1.is_some_and(|noted| noted.says.contains("no member 'shop-7'")));
         database.status = Some(DatabaseStatus { switchover: noted, ..DatabaseStatus::default() });
         assert_eq!(ask(&mut database, "shop-1/2").0, None);
-        assert_eq!(step(&database, &with_primary(1)).1.map(|noted| noted.says), Some("shop-1 is primary".to_owned()));
+        assert_eq!(step(&database, &with_primary(1), START).1.map(|noted| noted.says), Some("shop-1 is primary".to_owned()));
     }
 }
