@@ -17,6 +17,7 @@ mod round;
 mod rows;
 mod service;
 
+use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
@@ -95,14 +96,28 @@ async fn run_on<P: Platform>(platform: &P, options: &Options, programs: &Path, s
     Ok(verdict)
 }
 
-/// Driver timeouts could hide a session that Regent fails to close. Only node loss runs with them, in pools of its own.
 async fn play(platform: &impl Platform, options: &Options, mut launcher: Launcher<'_>, rounds: &mut Vec<Round>) -> Result<()> {
+    let endpoints = platform.endpoints();
+    for endpoints in endpoints.chunks(if options.concurrent { endpoints.len() } else { 1 }) {
+        play_through(endpoints, platform, options, &mut launcher, rounds).await?;
+    }
+    Ok(())
+}
+
+/// Driver timeouts could hide a session that Regent fails to close. Only node loss runs with them, in pools of its own.
+async fn play_through(
+    endpoints: &[(Route, SocketAddr)],
+    platform: &impl Platform,
+    options: &Options,
+    launcher: &mut Launcher<'_>,
+    rounds: &mut Vec<Round>,
+) -> Result<()> {
     for timeouts in [false, true] {
         let faults: Vec<Fault> = options.faults().into_iter().filter(|fault| (*fault == Fault::NodeLoss) == timeouts).collect();
         if faults.is_empty() {
             continue;
         }
-        let mut pools = launcher.start(&options.clients(), &platform.endpoints(), timeouts)?;
+        let mut pools = launcher.start(&options.clients(), endpoints, timeouts)?;
         pool::wait_steady(&mut pools, DEADLINE).await.context("start the clients")?;
         for number in 1..=options.rounds {
             for fault in &faults {

@@ -13,7 +13,7 @@ fn stock_pools_recover_by_themselves_and_lose_nothing() {
     let verdicts = common::engines().into_iter().map(|engine| {
         let mut apps = Command::new(env!("CARGO_BIN_EXE_regent-chaos"));
         // The long lease keeps a slow machine from causing failovers of its own.
-        apps.args(["apps", "--engine", engine.as_str(), "--profile", "slow", "--no-time-limits"]);
+        apps.args(["apps", "--engine", engine.as_str(), "--profile", "slow", "--concurrent", "--no-time-limits"]);
         Verdict::of_exit(apps.status().expect("run regent-chaos"))
     });
     verdicts.fold(Verdict::Passed, Verdict::and).assert_passed();

@@ -37,9 +37,12 @@ pub struct Options {
     /// Clients to run, separated by commas. Default: all that support the engine.
     #[arg(long, value_delimiter = ',')]
     clients: Vec<Client>,
-    /// Paths from the clients to the primary, separated by commas. Default: all, at the same time.
+    /// Paths from the clients to the primary, separated by commas. Default: all.
     #[arg(long, value_delimiter = ',')]
     paths: Vec<Route>,
+    /// Test the paths at the same time instead of in turn. This is quicker, but that many clients saturate two cores.
+    #[arg(long)]
+    pub(super) concurrent: bool,
     /// Lease of the cluster: default (3 s), fast (1 s) or slow (10 s).
     #[arg(long, default_value = "default")]
     pub(super) profile: Profile,
