@@ -60,6 +60,16 @@ power_off() {
   if [ -e "/sys/fs/cgroup/freezer/rk-$name/$node" ]; then freeze "$node" THAWED; fi
   stop "$node" KILL
   remove_cgroups "rk-$name/$node"
+  unplug_pods
+}
+
+# Closing TCP sockets keep a dead pod's network namespace alive. It would answer ARP for an address that a new pod gets after the boot.
+unplug_pods() {
+  local link
+  for link in $(ip -n "$inside" -j link show | jq -r '.[] | select(.master == "cni0").ifname'); do
+    # The kernel may have removed it meanwhile.
+    ip -n "$inside" link delete "$link" 2>/dev/null || true
+  done
 }
 
 healthy() { nsenter "--net=/run/netns/$inside" "$bin/kubectl" --server http://127.0.0.1:10248 get --raw /healthz; }
