@@ -60,7 +60,8 @@ fail() { look; failed "$*"; }
 until_true() { wait_for "$work/waited" "$@"; }
 answers() { [ "$(curl -s -m 2 -o /dev/null -w '%{http_code}' "http://$(address "$1"):8008/$2")" = 200 ]; }
 primary() { local machine; for machine in "$@"; do if answers "$machine" primary; then echo "$machine"; return; fi; done; return 1; }
-has_primary() { primary "$@" >/dev/null; }
+# Keeps the answer in `found`, because a second request can time out on a busy machine.
+has_primary() { found=$(primary "$@"); }
 has_backup() { curl -s -m 2 "http://$(address "$1"):8008/backups" | grep '"bases":\[{' >/dev/null; }
 
 # A machine: its disk above the root file system, its cable, and systemd as its first process.
@@ -213,7 +214,7 @@ step 'an old server on m1 was adopted out of its unit'
 
 for machine in 1 2 3; do set_up $machine; done
 until_true 120 'a primary' has_primary 1 2 3
-first=$(primary 1 2 3)
+first=$found
 [ "$first" = 1 ] || fail "m$first is primary, and the data are on m1"
 for machine in 1 2 3; do [ $machine = "$first" ] || until_true 120 "m$machine as a replica" answers $machine replica; done
 step "m$first is primary, the others follow"
@@ -238,7 +239,7 @@ kill -KILL "$(cat "$work/m$first/pid")"
 rm "$work/m$first/pid"
 left=$(printf '%s\n' 1 2 3 | grep -v "$first")
 until_true 60 'another primary' has_primary $left
-second=$(primary $left)
+second=$found
 [ "$(sql "$second" 'SELECT count(*) FROM words')" = 2 ] || fail 'rows are missing after the failover'
 sql "$second" "INSERT INTO words VALUES ('three')" || fail 'a write after the failover'
 carol_gets_in "$second" "$(address "$second")" 6001 || fail "carol's login by LDAP after the failover"
@@ -255,7 +256,7 @@ on "$second" systemctl stop regent-supervisor
 on "$second" systemctl is-failed 'regent-*' >/dev/null && fail 'a stopped unit counts as failed'
 left=$(printf '%s\n' 1 2 3 | grep -v "$second")
 until_true 30 'another primary after the stop' has_primary $left
-third=$(primary $left)
+third=$found
 [ "$(sql "$third" 'SELECT count(*) FROM words')" = 3 ] || fail 'rows are missing after the stop'
 step "m$second was stopped, and m$third serves"
 say 'passed'

@@ -193,10 +193,6 @@ async fn new_passwords(cluster: &Cluster, targets: &Targets) -> Result<()> {
     let file = |name: &str| cluster.token_file().with_file_name(name);
     let (admin, replication) = (file("admin"), file("replication"));
     let old = fs::read_to_string(&replication)?.trim().to_owned();
-    let files = ["passwords", "rotate", "--yes", "--file", path(&admin)?, "--file", path(&replication)?];
-    done(&regentctl(cluster, &files)?)?;
-    let new = fs::read_to_string(&replication)?.lines().next().unwrap_or_default().to_owned();
-    ensure!(new != old, "no new password was made");
     let primary = cluster.primary().await?;
     let replica = (1..=3).map(MemberId).find(|id| *id != primary).context("a replica")?;
     let address: SocketAddr = cluster.member(primary)?.database_address().parse()?;
@@ -207,8 +203,13 @@ async fn new_passwords(cluster: &Cluster, targets: &Targets) -> Result<()> {
         database: database.to_owned(),
         ..targets.clone()
     };
-    let (by_old, by_new) = (login(&old), login(&new));
-    ensure!(Session::open(&by_old, address, LOGIN).await.is_ok(), "the old password was never good");
+    let by_old = login(&old);
+    Session::open(&by_old, address, LOGIN).await.context("log in with the old password")?;
+    let files = ["passwords", "rotate", "--yes", "--file", path(&admin)?, "--file", path(&replication)?];
+    done(&regentctl(cluster, &files)?)?;
+    let new = fs::read_to_string(&replication)?.lines().next().unwrap_or_default().to_owned();
+    ensure!(new != old, "no new password was made");
+    let by_new = login(&new);
     let until = Instant::now() + TAKEN;
     while Session::open(&by_new, address, LOGIN).await.is_err() || Session::open(&by_old, address, LOGIN).await.is_ok() {
         ensure_in_time!(
