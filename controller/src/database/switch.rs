@@ -13,6 +13,8 @@ pub const SWITCHOVER: &str = "regent.dev/switchover";
 const HANDS_OVER: &str = " hands over";
 /// Precedes the blocker in the status.
 const WAITING: &str = "waiting, writes continue: ";
+/// Keeps the blocker visible during the next attempt. Attempts take up almost all of the wait.
+const LAST_BLOCKER: &str = "; last blocker: ";
 /// Whoever is best.
 const ANY: &str = "any";
 /// How long a switchover waits for a replica or a lock.
@@ -27,17 +29,19 @@ pub(super) fn step(database: &Database, seen: &Seen, now: Timestamp) -> (Option<
     };
     let done = |says: &str| Some(Switchover { asked: asked.clone(), says: says.to_owned(), waiting: None });
     let primary = seen.view.as_ref().and_then(server);
+    let mut progress = String::new();
     if let Some(wait) = waiting(database, asked) {
+        let blocker = known.as_ref().map_or("", |known| known.says.trim_start_matches(WAITING));
+        progress = format!("{LAST_BLOCKER}{blocker}");
         if primary.is_some_and(|primary| primary != wait.primary) {
             return (None, done("refused: the primary changed while the switchover waited"));
         }
         // The controller may have been down since the last attempt. Nobody expects a switchover that late.
         if !wait.since.parse().is_ok_and(|since| now.duration_since(since) < MAX_WAIT) {
-            let blocker = known.as_ref().map_or("", |known| known.says.trim_start_matches(WAITING));
             return (None, done(&format!("refused: the switchover would stall writes: {blocker}")));
         }
     } else if let Some(told) = known.as_ref().filter(|known| known.asked == *asked) {
-        let former = told.says.strip_suffix(HANDS_OVER);
+        let former = told.says.split(LAST_BLOCKER).next().and_then(|says| says.strip_suffix(HANDS_OVER));
         return match primary.filter(|primary| former.is_some_and(|former| former != *primary)) {
             Some(primary) => (None, done(&format!("{primary} is primary"))),
             None => (None, known),
@@ -58,7 +62,7 @@ pub(super) fn step(database: &Database, seen: &Seen, now: Timestamp) -> (Option<
         return (None, done(&format!("refused: {} has no member '{to}'; it has {}", name(database), members.join(", "))));
     }
     let to = (to != ANY).then(|| to.to_owned());
-    (Some(Step::HandOver { pod: primary.to_owned(), to }), done(&format!("{primary}{HANDS_OVER}")))
+    (Some(Step::HandOver { pod: primary.to_owned(), to }), done(&format!("{primary}{HANDS_OVER}{progress}")))
 }
 
 /// The status after the agent of `primary` has declined the request `asked` for now, because of `blocker`.
@@ -122,6 +126,15 @@ mod tests {
         let (request, status) = step(&declined_at(&[0, 30]), &with_primary(0), START + MAX_WAIT);
         assert_eq!(request, None);
         assert_eq!(status.unwrap().says, "refused: the switchover would stall writes: replay is blocked");
+    }
+
+    #[test]
+    fn a_repeated_attempt_names_the_blocker_until_it_succeeds() {
+        let mut database = declined_at(&[0]);
+        let switchover = step(&database, &with_primary(0), START).1;
+        assert_eq!(switchover.as_ref().unwrap().says, "shop-0 hands over; last blocker: replay is blocked");
+        database.status = Some(DatabaseStatus { switchover, ..DatabaseStatus::default() });
+        assert_eq!(step(&database, &with_primary(1), START).1.unwrap().says, "shop-1 is primary");
     }
 
     #[test]
