@@ -1,7 +1,7 @@
 # Copies a server of MySQL's family that gives no files away; run as `bash -c … regent SOURCE OWN FINISH COUNT DUMP… SERVER…`.
 #
-# A server that only its socket reaches runs on the new directory (arguments SERVER…). It reads what the dump program says (COUNT arguments
-# DUMP…, by the option file SOURCE), then the file FINISH, which ends it. OWN is the option file by which it is spoken to.
+# A server that no client reaches runs on the new directory (arguments SERVER…). It reads what the dump program says (COUNT arguments
+# DUMP…, by the option file SOURCE), then the file FINISH, and runs until it is shut down. OWN is the option file by which it is spoken to.
 set -euo pipefail
 source_file=$1 own=$2 finish=$3 count=$4
 shift 4
@@ -36,7 +36,7 @@ for ((left = 3000; ; left--)); do
   sleep 0.1
 done
 
-# What ends it comes only behind a whole dump.
+# FINISH comes only behind a whole dump.
 { "$dumper" --defaults-file="$source_file" "${dump[@]}" && cat "$finish"; } | "$client" --defaults-file="$own" --binary-mode
 wait "$pid"
 trap - EXIT

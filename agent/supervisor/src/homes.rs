@@ -33,7 +33,7 @@ use crate::protocol::Home;
 mod spaces;
 mod trees;
 
-pub use spaces::{expect, relink};
+pub use spaces::{ORIGINAL_LOCATIONS, expect, original_locations, relink};
 use trees::{copy, make_dir, names, remove_any};
 
 /// In a home: what the next swap brings.
@@ -128,6 +128,15 @@ pub fn settle(data: &Path) -> Result<(), Error> {
         true => fs::rename(&file, old_list_file(data)).map_err(Error::path("rename", &file)),
         false => remove(&file),
     }
+}
+
+/// Each home outside the data directory as this process sees it, with the names of the server's files in it.
+///
+/// # Errors
+/// A home cannot be read.
+pub fn contents(data: &Path, root: Option<&Path>, homes: &[Home]) -> Result<Vec<(PathBuf, Vec<String>)>, Error> {
+    let homes = elsewhere(Server { data, root, owner: (0, 0), known: true }, homes);
+    homes.into_iter().map(|home| names(&home.dir, &home.files).map(|names| (home.dir, names))).collect()
 }
 
 /// Removes what [`settle`] has put aside: it goes with the old data directory.

@@ -78,6 +78,7 @@ fn become_program(spec: &Spec) -> Result<std::convert::Infallible, Error> {
     if parent != spec.parent {
         return Err(Error::Refused("the supervisor is dead".to_owned()));
     }
+    crate::sandbox::enter_requested()?;
     let mut command = Command::new(&spec.program);
     command.args(&spec.args);
     if !spec.owned.is_empty() {

@@ -39,6 +39,7 @@ mod probe;
 mod proc_fs;
 pub mod protocol;
 pub mod relay;
+pub mod sandbox;
 mod switch;
 mod tail;
 mod take_in;

@@ -81,6 +81,7 @@ fn names(tool: Tool) -> &'static [&'static str] {
         Tool::MysqlClient => &["mysql"],
         Tool::MysqlDump => &["mysqldump"],
         Tool::PgDump => &["pg_dump"],
+        Tool::PgRestore => &["pg_restore"],
         Tool::Psql => &["psql"],
         Tool::MariadbUpgrade => &["mariadb-upgrade", "mysql_upgrade"],
         Tool::Initdb => &["initdb"],

@@ -8,6 +8,7 @@
 //! A standby takes part in a directory that is in use already, where another server on its machine has a tablespace there. So whoever has a
 //! tablespace copied looks whether the donor sees the new directory appear.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::symlink;
@@ -24,13 +25,31 @@ const LINKS: &str = "pg_tblspc";
 /// What a server keeps in a tablespace.
 const FILES: &str = "PG_*";
 
+/// In a restored data directory: a JSON object with the original location of each relocated tablespace, by OID.
+pub const ORIGINAL_LOCATIONS: &str = "regent_tablespaces.json";
+
+/// Reads [`ORIGINAL_LOCATIONS`].
+///
+/// # Errors
+/// The file exists and cannot be read.
+pub fn original_locations(data: &Path) -> Result<BTreeMap<u32, PathBuf>, Error> {
+    let file = data.join(ORIGINAL_LOCATIONS);
+    match fs::read(&file) {
+        Ok(text) => serde_json::from_slice(&text).map_err(|error| Error::Refused(format!("read {}: {error}", file.display()))),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeMap::new()),
+        Err(error) => Err(Error::path("read", &file)(error)),
+    }
+}
+
 /// Makes an empty `<dir>/.regent-new` in each directory, into which a tool is about to copy a tablespace: the next [`super::settle`] puts them
 /// in place.
 ///
 /// # Errors
 /// A directory is missing, is not the server's, or holds another server's tablespace.
 pub fn expect(server: Server<'_>, dirs: &[PathBuf]) -> Result<(), Error> {
-    let own = links(server.data)?;
+    let mut own = links(server.data)?;
+    // After a restore is undone, a replica finds its own files from before that restore there.
+    own.extend(original_locations(server.data)?.into_values());
     let mut list = Vec::new();
     for dir in dirs {
         // Only what the old data lead to is theirs.

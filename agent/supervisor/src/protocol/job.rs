@@ -119,6 +119,8 @@ pub enum Tool {
     MysqlDump,
     /// `pg_dump`.
     PgDump,
+    /// `pg_restore`.
+    PgRestore,
     /// `psql`.
     Psql,
     /// `mariadb-upgrade`.
