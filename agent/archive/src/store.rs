@@ -8,16 +8,20 @@
 mod counted;
 mod http;
 mod options;
+mod progress;
+#[cfg(test)]
+mod wire_tests;
 mod words;
 
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use object_store::path::{Path, PathPart};
-use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _, PutMode, PutOptions, PutPayload};
+use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _, PutMode, PutOptions, PutPayload, PutResult};
 use regent_core::backup::Requests;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -30,8 +34,10 @@ use counted::{Counted, Kind};
 pub(crate) use http::trust;
 pub(crate) use options::read_secret;
 
-/// For one request: objects have 16 MiB at most.
+/// For one request to a directory: objects have 16 MiB at most.
 const DEADLINE: Duration = Duration::from_secs(60);
+/// For one request over HTTP, with all its pages. It only ends an endless trickle: `progress` detects a stall.
+const HTTP_DEADLINE: Duration = Duration::from_secs(3600);
 /// Pauses between the attempts of one request.
 const PAUSES: [Duration; 3] = [Duration::from_millis(200), Duration::from_secs(1), Duration::from_secs(3)];
 /// The same for work of hours, each time, and for how long.
@@ -56,6 +62,10 @@ pub struct StoreSettings {
 #[derive(Clone, Debug)]
 pub struct Store {
     inner: Arc<dyn ObjectStore>,
+    /// The same bucket with upload checksums. Some S3-compatible stores reject them, so they are sent only on demand.
+    checksummed: Option<Arc<dyn ObjectStore>>,
+    needs_checksums: Arc<AtomicBool>,
+    deadline: Duration,
     root: Path,
     url: String,
     key: Option<Arc<Key>>,
@@ -76,15 +86,30 @@ impl Store {
     pub fn open(settings: &StoreSettings) -> Result<Self, Error> {
         let options = settings.options_file.as_deref().map(options::read).transpose()?.unwrap_or_default();
         let key = settings.key_file.as_deref().map(Key::read).transpose()?.map(Arc::new);
+        options::ignored(&options).for_each(|name| tracing::warn!(name, "This option of the backup repository has no effect"));
+        let checksummed = options::with_checksums(&settings.store, &options);
+        let checksummed =
+            checksummed.map(|options| options::build(&settings.store, options)).transpose()?.map(|(store, _)| store);
         let (inner, root) = options::build(&settings.store, options)?;
         let url = settings.store.trim_end_matches('/').to_owned();
-        Ok(Self { inner, root, url, key, patience: Duration::ZERO, counted: Arc::default() })
+        let deadline = if local_path(&url).is_some() { DEADLINE } else { HTTP_DEADLINE };
+        Ok(Self { checksummed, deadline, root, url, ..Self::of(inner, key) })
     }
 
     /// A store of one's own making, for tests.
     #[must_use]
     pub fn of(inner: Arc<dyn ObjectStore>, key: Option<Arc<Key>>) -> Self {
-        Self { url: inner.to_string(), inner, root: Path::default(), key, patience: Duration::ZERO, counted: Arc::default() }
+        Self {
+            url: inner.to_string(),
+            inner,
+            checksummed: None,
+            needs_checksums: Arc::default(),
+            deadline: DEADLINE,
+            root: Path::default(),
+            key,
+            patience: Duration::ZERO,
+            counted: Arc::default(),
+        }
     }
 
     /// What was asked of it by now.
@@ -115,6 +140,12 @@ impl Store {
         self.attempts(Kind::List, "list what is in it", first).await.map(|_| ())
     }
 
+    /// False where only the public part of the key is at hand, which encrypts backups and cannot read them.
+    #[must_use]
+    pub fn can_restore(&self) -> bool {
+        self.key().is_none_or(Key::has_secret)
+    }
+
     pub(crate) fn key(&self) -> Option<&Key> {
         self.key.as_deref()
     }
@@ -128,10 +159,7 @@ impl Store {
     /// Stores bytes under a name that was never used; done, too, if it has exactly these bytes already.
     pub(crate) async fn put(&self, name: &str, bytes: impl Into<Bytes>) -> Result<(), Error> {
         let (path, bytes) = (self.path(name), bytes.into());
-        let put = |mode: PutMode| {
-            let options = PutOptions { mode, ..PutOptions::default() };
-            self.inner.put_opts(&path, PutPayload::from_bytes(bytes.clone()), options)
-        };
+        let put = |mode: PutMode| self.upload(&path, &bytes, mode);
         let create = || async {
             match put(PutMode::Create).await {
                 Ok(_) => Ok(true),
@@ -145,6 +173,24 @@ impl Store {
             return Ok(());
         }
         Err(Error::Taken { store: self.url.clone(), name: name.to_owned() })
+    }
+
+    async fn upload(&self, path: &Path, bytes: &Bytes, mode: PutMode) -> object_store::Result<PutResult> {
+        let (payload, options) = (PutPayload::from_bytes(bytes.clone()), PutOptions { mode, ..PutOptions::default() });
+        let Some(checksummed) = &self.checksummed else { return self.inner.put_opts(path, payload, options).await };
+        if !self.needs_checksums.load(Ordering::Relaxed) {
+            match self.inner.put_opts(path, payload.clone(), options.clone()).await {
+                Err(error) if words::needs_checksum(&error) => self.needs_checksums.store(true, Ordering::Relaxed),
+                // A store that refuses a large upload by its headers may reset the connection before its answer is read.
+                Err(error) if words::was_reset(&error) => {
+                    let stored = checksummed.put_opts(path, payload, options).await.map_err(|_| error)?;
+                    self.needs_checksums.store(true, Ordering::Relaxed);
+                    return Ok(stored);
+                }
+                result => return result,
+            }
+        }
+        checksummed.put_opts(path, payload, options).await
     }
 
     pub(crate) async fn put_json<T: Serialize + Sync>(&self, name: &str, value: &T) -> Result<(), Error> {
@@ -242,10 +288,10 @@ impl Store {
         let (mut pauses, mut since) = (PAUSES.iter(), None);
         loop {
             self.counted.one(kind);
-            let failed = match timeout(DEADLINE, request()).await {
+            let failed = match timeout(self.deadline, request()).await {
                 Ok(Ok(done)) => return Ok(done),
                 Ok(Err(error)) => words::explain(&self.url, what, &error),
-                Err(_) => Error::Away { store: self.url.clone(), why: format!("no answer within {} s", DEADLINE.as_secs()) },
+                Err(_) => Error::Away { store: self.url.clone(), why: format!("no answer within {} s", self.deadline.as_secs()) },
             };
             let waits = since.get_or_insert_with(Instant::now).elapsed() < self.patience && matches!(failed, Error::Away { .. });
             match pauses.next().filter(|_| failed.may_pass()) {

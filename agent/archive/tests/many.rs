@@ -71,6 +71,9 @@ async fn the_log_of_eight_busy_days_is_looked_through_in_a_small_container() {
         let text = serde_json::to_vec(&(first..=last).map(piece).collect::<Vec<_>>()).expect("JSON");
         put(format!("index/{REIGN}/{first:010}-{last:010}"), zstd::encode_all(&*text, 1).expect("compressed")).await;
     }
+    // An earlier release wrote a second, longer index where the answer to an upload was lost. That is no gap.
+    let text = serde_json::to_vec(&(1..INDEXED).map(piece).collect::<Vec<_>>()).expect("JSON");
+    put(format!("index/{REIGN}/0000000001-{:010}", INDEXED - 1), zstd::encode_all(&*text, 1).expect("compressed")).await;
     // The newest one is in no index yet.
     let mut newest = serde_json::to_vec(&piece(PIECES + 1)).expect("JSON");
     newest.push(b'\n');

@@ -28,10 +28,12 @@ impl Place {
         let indexes = self.store.list(&folder, None).await?;
         let last = last_indexed(&indexes);
         let mut indexed = stream::iter(indexes).map(read).buffered(MANY);
-        let mut pieces = Vec::new();
+        let mut pieces: Vec<Piece> = Vec::new();
         while let Some(some) = indexed.try_next().await? {
+            // Indexes of earlier releases overlap where the answer to an upload was lost.
+            let known = pieces.last().map_or(0, |piece| piece.number);
             // There are 17,000 a day.
-            pieces.extend(some.into_iter().map(Piece::tight));
+            pieces.extend(some.into_iter().filter(|piece| piece.number > known).map(Piece::tight));
         }
         pieces.extend(self.behind(reign, last.as_deref()).await?);
         Ok(pieces)

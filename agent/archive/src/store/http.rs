@@ -10,6 +10,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 
+use super::progress;
 use crate::error::Error;
 
 /// Where distributions keep the certificates that they trust.
@@ -20,9 +21,19 @@ const BUNDLES: [&str; 5] = [
     "/etc/ssl/cert.pem",
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
 ];
+/// The client options that [`Connector`] applies.
+pub(super) const APPLIED: [ClientConfigKey; 7] = [
+    ClientConfigKey::AllowHttp,
+    ClientConfigKey::ConnectTimeout,
+    ClientConfigKey::DefaultContentType,
+    ClientConfigKey::ProxyExcludes,
+    ClientConfigKey::ProxyUrl,
+    ClientConfigKey::ReadTimeout,
+    ClientConfigKey::Timeout,
+];
 const CONNECTS: Duration = Duration::from_secs(5);
-/// Without a byte from the other side.
-const SILENT: Duration = Duration::from_secs(30);
+/// Without a byte sent or received.
+const STALL: Duration = Duration::from_secs(30);
 
 /// Makes the clients of all stores.
 #[derive(Clone, Debug)]
@@ -72,12 +83,25 @@ impl HttpConnector for Connector {
         let mut client = reqwest::Client::builder()
             .tls_backend_preconfigured(self.trust.clone())
             .https_only(!plain)
-            .connect_timeout(CONNECTS)
-            .read_timeout(SILENT)
+            .connect_timeout(duration(options, ClientConfigKey::ConnectTimeout)?.unwrap_or(CONNECTS))
             .user_agent(concat!("regent/", env!("CARGO_PKG_VERSION")));
         if let Some(proxy) = options.get_config_value(&ClientConfigKey::ProxyUrl) {
-            client = client.proxy(reqwest::Proxy::all(proxy).map_err(failed)?);
+            let excludes = options.get_config_value(&ClientConfigKey::ProxyExcludes);
+            let excludes = excludes.as_deref().and_then(reqwest::NoProxy::from_string);
+            client = client.proxy(reqwest::Proxy::all(proxy).map_err(failed)?.no_proxy(excludes));
         }
-        Ok(HttpClient::new(client.build().map_err(failed)?))
+        let timeout = duration(options, ClientConfigKey::Timeout)?.unwrap_or(STALL);
+        let stall = duration(options, ClientConfigKey::ReadTimeout)?.unwrap_or(timeout);
+        Ok(HttpClient::new(progress::Client { inner: client.build().map_err(failed)?, stall }))
     }
+}
+
+fn duration(options: &ClientOptions, key: ClientConfigKey) -> object_store::Result<Option<Duration>> {
+    let Some(text) = options.get_config_value(&key) else { return Ok(None) };
+    let seconds = text.parse().ok().map(Duration::from_secs);
+    let parsed = seconds.or_else(|| text.parse::<jiff::SignedDuration>().ok()?.try_into().ok());
+    parsed.filter(|duration| !duration.is_zero()).map(Some).ok_or_else(|| object_store::Error::Generic {
+        store: "HTTP",
+        source: format!("{} = {text} is not a duration such as 90s", key.as_ref()).into(),
+    })
 }

@@ -12,9 +12,9 @@ use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{BackoffConfig, ObjectStore, RetryConfig};
+use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig};
 
-use super::http::Connector;
+use super::http::{APPLIED, Connector};
 use crate::error::Error;
 
 /// Certificates that are trusted besides the system's; the only option that is ours.
@@ -62,7 +62,9 @@ fn read_folder(path: &FilePath) -> Result<Options, Error> {
         let file = entry.map_err(failed())?.path();
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_ascii_lowercase();
         // `url` says where, not how; names with a dot belong to the mount.
-        if !name.starts_with('.') && name != "url" && file.is_file() {
+        if name == "ca.crt" {
+            options.insert(CA_FILE.to_owned(), file.display().to_string());
+        } else if !name.starts_with('.') && name != "url" && file.is_file() {
             let value = std::fs::read_to_string(&file).map_err(Error::local("read", &file))?;
             options.insert(name, value.trim().to_owned());
         }
@@ -72,6 +74,21 @@ fn read_folder(path: &FilePath) -> Result<Options, Error> {
         return Err(Error::Invalid(format!("{}: {why}", path.display())));
     }
     Ok(options)
+}
+
+/// The options with SHA-256 checksums on uploads; `None` if the store is not S3, or the user chose a checksum.
+pub(super) fn with_checksums(url: &str, options: &Options) -> Option<Options> {
+    let is_chosen = options.keys().any(|name| matches!(name.parse(), Ok(AmazonS3ConfigKey::Checksum)));
+    let checksum = ("aws_checksum_algorithm".to_owned(), "sha256".to_owned());
+    (url.starts_with("s3://") && !is_chosen).then(|| options.clone().into_iter().chain([checksum]).collect())
+}
+
+/// Client options that have no effect. Released versions accepted them, so they are not an error.
+pub(super) fn ignored(options: &Options) -> impl Iterator<Item = &String> {
+    options.keys().filter(|name| {
+        let name = ["aws_", "azure_", "google_"].iter().find_map(|cloud| name.strip_prefix(cloud)).unwrap_or(name);
+        name.parse::<ClientConfigKey>().is_ok_and(|key| !APPLIED.contains(&key))
+    })
 }
 
 /// The store of a URL, and the path in it.

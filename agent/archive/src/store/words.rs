@@ -16,6 +16,16 @@ pub(super) fn knows_no_condition(error: &object_store::Error) -> bool {
     is_unknown || linked || chain(error).contains("501 Not Implemented")
 }
 
+/// Whether the store refused an upload for lack of a checksum, as S3 does under Object Lock retention.
+pub(super) fn needs_checksum(error: &object_store::Error) -> bool {
+    let text = chain(error).to_ascii_lowercase();
+    text.contains("400 bad request") && ["content-md5", "contentmd5", "x-amz-checksum"].iter().any(|word| text.contains(word))
+}
+
+pub(super) fn was_reset(error: &object_store::Error) -> bool {
+    io_error(error).is_some_and(|error| matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset))
+}
+
 /// `what`: the name of the object, or what was tried.
 pub(super) fn explain(url: &str, what: &str, error: &object_store::Error) -> Error {
     let (store, text) = (url.to_owned(), chain(error));
