@@ -232,7 +232,7 @@ async fn go_on(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal: 
         config.members.iter().filter(|member| !member.witness).map(|member| MemberId(member.id)).chain([me]).collect();
     journal.reach(Step::Claiming, &directory)?;
     let made = async {
-        let server = Private::open(&config, me, &journal.to, "adopt").await?;
+        let server = Private::open(&config, me, &journal.to, "adopt").await?.on_original_data();
         server.engine().adopt(server.host(), &members, &journal.old).await?;
         server.close().await?;
         anyhow::Ok(())

@@ -9,6 +9,8 @@
 
 mod asked;
 mod beside;
+mod drill_schedule;
+mod drills;
 mod heart;
 mod keeper;
 mod maker;
@@ -24,7 +26,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context as _;
 use jiff::{SignedDuration, Timestamp};
 use regent_archive::{Agent, Founding, Place, Reign, Schedule, Serving, Shipper, Store, founding_id};
-use regent_core::backup::BackupStatus;
+use regent_core::backup::{BackupStatus, Drill};
 use regent_core::message::Role;
 use regent_core::state::Phase;
 use regent_core::view::{ClusterView, MemberView};
@@ -206,7 +208,7 @@ impl Archive {
         Ok(Self {
             _alone: alone(config.exchange()).await?,
             agent: Agent::new(config.listen.host, config.listen.api)?,
-            maker: Maker::new(source, &backup, &config),
+            maker: Maker::new(source, &backup, &config, &store),
             status: Status::new(config.exchange(), (&data, log), &store),
             serves: None,
             life: None,
@@ -282,6 +284,7 @@ impl Archive {
             return Ok(());
         }
         let serving = me.and_then(|me| serving(&view, me, asked));
+        self.reap_drill(&view).await;
         self.maker.tend(&view, me.map(|me| me.id), &mut self.status).await;
         let Some(serving) = serving else {
             self.status.rests();
@@ -314,6 +317,16 @@ impl Archive {
             schedule: Schedule::read(self.backup.at.as_deref(), &self.config.cluster).ok(),
         };
         Ok(Serves { founding: id, shipper: Shipper::new(place, self.data.clone()), keeper: Keeper::start(kept) })
+    }
+
+    /// Records a drill that failed before it could do so itself, or was killed.
+    async fn reap_drill(&mut self, view: &ClusterView) {
+        let Some(failed) = self.maker.drills.reap() else { return };
+        let place = Place::open(&self.store, &view.name, &founding_id(&view.cluster_id, view.life));
+        if place.last_drill().await.ok().flatten().is_none_or(|last| last.at_ms < failed.at_ms) {
+            let error = anyhow::anyhow!(failed.error.clone());
+            crate::restore::record_failure(&place, Drill { member: self.config.member.name.clone(), ..failed }, &error).await;
+        }
     }
 
     /// A replica keeps of its own log what the store lacks: it may be the next primary.

@@ -26,7 +26,7 @@ const LASTING: [Fault; 13] = [
     Fault::Reader,
 ];
 /// A person should mend them some day: nothing stands against the member, and nobody is woken.
-const SHOWN: [Fault; 1] = [Fault::CrashUnsafe];
+const SHOWN: [Fault; 2] = [Fault::CrashUnsafe, Fault::SettingsFile];
 
 /// Where something was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,6 +7,10 @@
 //!
 //! The thread that opens it must live as long as it does: the supervisor is bound to it.
 
+mod isolation;
+mod keyring;
+mod tablespaces;
+
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -18,6 +22,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use regent_core::MemberId;
+use regent_core::server_settings::plain_name;
 use regent_engine::{Engine, EngineError, Fault, Host, Renewal, Status};
 use regent_supervisor::protocol::{Ask, Done, Exited, Start};
 use tokio::sync::watch;
@@ -27,6 +32,9 @@ use crate::config::{Config, Database};
 use crate::ports::Port;
 use crate::runtime::{engine_of, last_words};
 use crate::supervisor_link::{LinkEvent, SupervisorLink};
+use isolation::{Isolated, Limits};
+
+pub(crate) use tablespaces::redirect_wal;
 
 /// The supervisor answers within this; it may have to wait for a predecessor's end.
 const SUPERVISOR: Duration = Duration::from_secs(30);
@@ -48,7 +56,7 @@ const LINES: usize = 40;
 /// A private server. Dropped, it is killed.
 pub(crate) struct Private {
     engine: Arc<dyn Engine>,
-    link: SupervisorLink,
+    host: Isolated,
     news: watch::Receiver<News>,
     /// The number of the server's run.
     run: AtomicU64,
@@ -85,10 +93,11 @@ impl Private {
         ensure!(!supervisor.command.is_empty(), "`supervisor.command` is needed, for example [mysqld]");
         let run_dir = run_dir(database, name);
         let mut settings = config.engine_config(me).map_err(|message| anyhow!(message))?.context("no database server")?;
-        if data_dir != settings.data_dir {
-            // Directories outside of the data directory are those of the member's own server.
-            settings.server_settings.retain(|(name, _)| !regent_engine::leads_elsewhere(config.engine, name));
-        }
+        // Files outside of the data directory are those of the member's own server.
+        let is_own = |name: &str| {
+            data_dir == database.data_dir && (regent_engine::parts_data(name) || plain_name(name) == "innodb_directories")
+        };
+        settings.server_settings.retain(|(name, _)| is_own(name) || !regent_engine::leads_elsewhere(config.engine, name));
         settings.data_dir = data_dir.to_owned();
         // Nobody but this process comes.
         settings.client_rules = None;
@@ -97,6 +106,7 @@ impl Private {
         let free = || Port::any().context("no free port on 127.0.0.1");
         let ports = [free()?, free()?];
         [settings.port, settings.admin_port] = ports.each_ref().map(|port| port.number);
+        let limits = Some(Limits::new(config.engine, &settings, database));
         let engine = engine_of(config.engine, settings)?;
         let socket = run_dir.join("s");
         let mut command = Command::new(std::env::current_exe()?);
@@ -120,7 +130,13 @@ impl Private {
             }
         });
         supervisor.wait_for(news.clone()).await?;
-        Ok(Self { engine, link, news, run: AtomicU64::new(0), supervisor, _ports: ports })
+        Ok(Self { engine, host: Isolated { link, limits }, news, run: AtomicU64::new(0), supervisor, _ports: ports })
+    }
+
+    /// Lifts the isolation: the data are no copy.
+    pub(crate) fn on_original_data(mut self) -> Self {
+        self.host.limits = None;
+        self
     }
 
     /// The engine of this server.
@@ -128,9 +144,14 @@ impl Private {
         &*self.engine
     }
 
+    /// The same, for use after the server has ended.
+    pub(crate) fn shared_engine(&self) -> Arc<dyn Engine> {
+        Arc::clone(&self.engine)
+    }
+
     /// The supervisor of this server.
     pub(crate) fn host(&self) -> &dyn Host {
-        &self.link
+        &self.host
     }
 
     /// Its sockets lie here.
@@ -143,7 +164,7 @@ impl Private {
     /// # Errors
     /// It ended, in its last words; or it refuses the agent's account.
     pub(crate) async fn start(&self) -> Result<Status, EngineError> {
-        self.engine.prepare_start(&self.link).await?;
+        self.engine.prepare_start(&self.host).await?;
         let first = self.engine.start();
         match self.start_as(first.clone()).await {
             Ok(status) => Ok(status),
@@ -153,6 +174,15 @@ impl Private {
                 if next == first { Err(error) } else { self.start_as(next).await }
             }
         }
+    }
+
+    /// Like [`Private::start`], but never without the user's settings file.
+    ///
+    /// # Errors
+    /// As [`Private::start`].
+    pub(crate) async fn start_with_all_settings(&self) -> Result<Status, EngineError> {
+        self.engine.prepare_start(&self.host).await?;
+        self.start_as(self.engine.start()).await
     }
 
     /// Starts the server with the passwords of the settings, whatever it knows. See [`Engine::renew`].
@@ -183,7 +213,7 @@ impl Private {
             self.still_runs()?;
             sleep(KNOCK_AGAIN).await;
         }
-        self.engine.recover(&self.link, START).await?;
+        self.engine.recover(&self.host, START).await?;
         self.engine.status(SHORT).await
     }
 
@@ -249,7 +279,7 @@ impl Private {
     /// As [`Private::stop`].
     pub(crate) async fn close(mut self) -> Result<(), EngineError> {
         self.stop().await?;
-        let _gone = self.link.ask(Ask::Exit, SHORT).await;
+        let _gone = self.host.ask(Ask::Exit, SHORT).await;
         let until = Instant::now() + SHORT;
         while matches!(self.supervisor.child.try_wait(), Ok(None)) && Instant::now() < until {
             sleep(KNOCK_AGAIN).await;

@@ -10,13 +10,18 @@
 mod aside;
 mod base;
 mod choice;
+mod drill;
 mod instant;
+mod mapping;
 mod only;
 mod ready;
 mod replay;
 mod room;
 mod scratch;
+mod settings;
 mod target;
+mod temporary;
+mod time;
 mod told;
 mod volume;
 mod whose;
@@ -41,14 +46,21 @@ use only::OnlyArgs;
 use told::Teller;
 
 pub(crate) use base::make as make_base;
+pub(crate) use drill::record_failure;
 pub(crate) use ready::{forget, keeps, ready_place, see_fit};
 pub(crate) use volume::{Args as VolumeArgs, run as run_volume};
 
 /// In the data directory: the identity of the cluster whose data they are.
 const OWNER: &str = ".regent-cluster";
 
+const EXAMPLES: &str = "Examples:
+  regent restore --config regent.yaml --at '2026-11-21 10:59:59 Europe/Berlin' --only shop.orders
+  regent restore --config new.yaml --from shop --store s3://backups/regent --latest --hold-events
+  regent restore --config regent.yaml --drill";
+
 // What `regent restore` is told.
 #[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     #[command(flatten)]
     source: Source,
@@ -70,9 +82,15 @@ pub(crate) struct Args {
     /// The identity of the database that it is to replace.
     #[arg(long, hide = true, requires = "beside")]
     system_id: Option<String>,
-    /// Only say what would be restored, and how long it takes.
-    #[arg(long, conflicts_with_all = ["follow", "done", "undo", "forget"])]
+    /// Show what would be restored, and fail if the restore would be refused. With --only this restores a temporary copy.
+    #[arg(long, conflicts_with_all = ["follow", "done", "undo", "forget", "drill"])]
     dry_run: bool,
+    /// MySQL, MariaDB: disable all scheduled events in the restored data, and print how to enable each.
+    #[arg(long, conflicts_with = "drill")]
+    hold_events: bool,
+    /// PostgreSQL: restore the tablespace from OLDDIR into the empty NEWDIR instead of the data directory. May be repeated.
+    #[arg(long, value_name = "OLDDIR=NEWDIR", conflicts_with = "drill")]
+    tablespace_mapping: Vec<mapping::Mapping>,
     /// The cluster whose backups are taken, if it had another name.
     #[arg(long, value_name = "CLUSTER")]
     from: Option<String>,
@@ -113,6 +131,9 @@ struct WishArgs {
     /// Everything that was archived.
     #[arg(long)]
     latest: bool,
+    /// Test the backups: restore everything into a temporary copy, read it, remove it, and record the outcome.
+    #[arg(long, conflicts_with = "in_place")]
+    drill: bool,
     /// Exactly what was committed up to this instant, for example 2026-11-21T10:00:00Z or "2026-11-21 11:00:00+01".
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
@@ -211,19 +232,13 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
         }
         return aside::run(&config, me, &args.wish).await;
     };
-    let store = Store::open(&args.store.settings(&config)?)?;
-    let cluster = args.from.as_deref().unwrap_or(&config.cluster);
-    let whose = whose::whose(&config, args.from.as_deref(), args.founding.as_deref()).await;
-    let mut choice = Choice::make(&store, cluster, &whose, &wish).await?;
-    ensure!(
-        choice.base.manifest.engine == config.engine,
-        "the backups of {cluster} are of {}, and `{}` says `engine: {}`",
-        choice.base.manifest.engine,
-        args.source,
-        config.engine
-    );
-    println!("{choice}");
-    if let Some(only) = args.only.read(&config)? {
+    let only = args.only.read(&config)?;
+    if args.wish.drill {
+        let drilled = async { drill::run(&config, me, &choose(args, &config, &wish).await?).await };
+        return Box::pin(drilled).await.inspect_err(|error| archive::leave_failure(config.exchange(), error));
+    }
+    let mut choice = choose(args, &config, &wish).await?;
+    if let Some(only) = only {
         return only.run(&config, me, &choice, &made(&config, me)?, args.dry_run).await;
     }
     if args.beside {
@@ -235,22 +250,38 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
         }
         return ready::make(&config, me, &mut choice, &made(&config, me)?, args.dry_run).await;
     }
-    let target = target::examine(&config, &choice, args.in_place).await;
+    let target = target::examine(&config, &choice, args).await;
     if args.dry_run {
-        if let Err(error) = target {
-            println!("Before that: {error:#}");
-        }
+        let checked = target.and_then(|_| target::check_program(&config, &choice.base.manifest.server_version));
+        checked.and(choice.check_last_failure().await).context("this was a dry run, and the restore would fail")?;
         println!("Nothing was changed: this was a dry run.");
         return Ok(());
     }
-    let target = target?;
-    let held = target.restore(&config, me, &choice, &made(&config, me)?).await?;
+    let held = target?.restore(&config, me, &choice, &made(&config, me)?).await?.report();
     println!("Restored, and checked by its position: the database holds {held}.");
     let others = if args.in_place { "after `regent restore --follow` there" } else { "with empty data directories" };
     if !args.founds {
         println!("Start Regent on this member now, and on the others, {others}: they copy.");
     }
     Ok(())
+}
+
+/// Finds the backup for a recovery target, and prints it.
+async fn choose(args: &Args, config: &Config, wish: &Wish) -> anyhow::Result<Choice> {
+    let store = Store::open(&args.store.settings(config)?)?;
+    let cluster = args.from.as_deref().unwrap_or(&config.cluster);
+    let whose = whose::whose(config, args.from.as_deref(), args.founding.as_deref()).await;
+    let mut choice = Choice::make(&store, cluster, &whose, wish).await?;
+    let engine = choice.base.manifest.engine;
+    ensure!(
+        engine == config.engine,
+        "the backups of {cluster} are of {engine}, and `{}` says `engine: {}`",
+        args.source,
+        config.engine
+    );
+    choice.check_settings(config)?;
+    println!("{choice}");
+    Ok(choice)
 }
 
 /// The application's password: its account gets it.
@@ -279,12 +310,9 @@ impl WishArgs {
     /// `None`: nothing is to be restored.
     fn read(&self) -> anyhow::Result<Option<Wish>> {
         match (&self.at, &self.before) {
-            (Some(at), _) => match at.trim().parse() {
-                Ok(at) => Ok(Some(Wish::At(at))),
-                Err(_) => bail!("--at: '{at}' is no instant: say, for example, 2026-11-21T10:00:00Z, always with the time zone"),
-            },
+            (Some(at), _) => Ok(Some(Wish::At(time::parse(at).context("--at")?))),
             (_, Some(transaction)) => Ok(Some(Wish::Before(transaction.clone()))),
-            _ => Ok(self.latest.then_some(Wish::Latest)),
+            _ => Ok((self.latest || self.drill).then_some(Wish::Latest)),
         }
     }
 }

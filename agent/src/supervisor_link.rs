@@ -101,6 +101,7 @@ struct Task {
     orders: mpsc::Receiver<Order>,
     events: mpsc::Sender<LinkEvent>,
     next_id: u64,
+    asked_to_exit: bool,
 }
 
 /// One connection.
@@ -126,7 +127,7 @@ impl SupervisorLink {
     pub(crate) fn connect(path: &Path) -> (Self, mpsc::Receiver<LinkEvent>) {
         let (orders, incoming) = mpsc::channel(ASKS_MAX);
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
-        let task = Task { path: path.to_path_buf(), orders: incoming, events, next_id: 1 };
+        let task = Task { path: path.to_path_buf(), orders: incoming, events, next_id: 1, asked_to_exit: false };
         tokio::spawn(task.run());
         (Self { orders, progress: watch::Sender::default() }, receiver)
     }
@@ -211,6 +212,7 @@ impl Task {
                 let _ = answer.send(Err(LinkError::OutcomeUnknown));
             }
             match end {
+                End::Broken(_) if self.asked_to_exit || self.orders.is_closed() => {}
                 End::Broken(why) => warn!(why, "lost the supervisor"),
                 End::Unneeded => return,
             }
@@ -248,18 +250,19 @@ impl Task {
                 }
             }
             tokio::select! {
-                read = connection.read() => if let Err(why) = read { return End::Broken(why) },
-                order = self.orders.recv() => {
-                    let Some(Order { what, answer }) = order else { return End::Unneeded };
-                    let id = self.next_id;
-                    self.next_id += 1;
-                    connection.waiting.retain(|_, answer| !answer.is_closed());
-                    connection.waiting.insert(id, answer);
-                    if let Err(why) = connection.write(&Request { id, what }).await {
-                        return End::Broken(why);
-                    }
-                }
-            }
+                            read = connection.read() => if let Err(why) = read { return End::Broken(why) },
+                            order = self.orders.recv() => {
+                                let Some(Order { what, answer }) = order else { return End::Unneeded };
+                                self.asked_to_exit = matches!(what, Ask::Exit);
+            let id = self.next_id;
+                                self.next_id += 1;
+                                connection.waiting.retain(|_, answer| !answer.is_closed());
+                                connection.waiting.insert(id, answer);
+                                if let Err(why) = connection.write(&Request { id, what }).await {
+                                    return End::Broken(why);
+                                }
+                            }
+                        }
         }
     }
 

@@ -18,7 +18,9 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
+use regent_archive::Agent;
 use regent_core::member::Record;
+use regent_core::settings::Durability;
 use regent_core::{EngineKind, MemberId};
 
 use crate::config::Config;
@@ -83,6 +85,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 async fn rehearse(config: &Config, me: MemberId, programs: &Programs) -> anyhow::Result<()> {
+    Aside::of(config)?;
+    let live = Agent::new(config.listen.host, config.listen.api)?.settings().await?;
+    see_durability(config, live.durability, live.required_acks)?;
     let work = Work::new(config, me, programs)?;
     let begun = Instant::now();
     let done = async {
@@ -168,15 +173,17 @@ fn last_epoch(record: &Record) -> anyhow::Result<u64> {
 /// The new cluster is founded by the file: what people have changed since must stand there, and nobody may serve beside it.
 async fn see_settings(config: &Config, me: MemberId) -> anyhow::Result<()> {
     let known = regent_consensus::last_state(&config.directory.join("raft"), me, &config.cluster).await?;
-    let (was, file) = (&known.settings, &config.settings);
-    ensure!(
-        (was.durability, was.required_acks) == (file.durability, file.required_acks),
-        "the new cluster begins with the file's `settings`: write there on all members what counted last: durability {:?}, required_acks {}",
-        was.durability,
-        was.required_acks
-    );
+    see_durability(config, known.settings.durability, known.settings.required_acks)?;
     let others = known.members.iter().filter(|(id, _)| **id != me);
     see_stopped(others.map(|(_, other)| (other.name.as_str(), other.api_address.as_str()))).await
+}
+
+fn see_durability(config: &Config, durability: Durability, required_acks: u32) -> anyhow::Result<()> {
+    ensure!(
+        (durability, required_acks) == (config.settings.durability, config.settings.required_acks),
+        "the new cluster begins with the file's `settings`: write there on all members what counted last: durability {durability:?}, required_acks {required_acks}"
+    );
+    Ok(())
 }
 
 async fn follow(config: &Config, epoch: u64) -> anyhow::Result<()> {

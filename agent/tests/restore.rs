@@ -72,6 +72,8 @@ impl World {
             encrypted: false,
             member: "m2".into(),
             checked: Vec::new(),
+            settings: None,
+            invalid_databases: Vec::new(),
         };
         place.store_base(manifest, &self.path("copy"), &|_| ()).await.expect("stored");
     }
@@ -89,7 +91,7 @@ impl World {
              members: [ {{ id: 1, name: m1, peer: \"127.0.0.1:1\", api: \"127.0.0.1:2\", database: \"127.0.0.1:4\" }} ]\n\
              database: {{ data_dir: {base}/data/db, run_dir: {base}/run, port: 4, admin_port: 5, \
              admin_password_file: {base}/admin, replication_password_file: {base}/replication }}\n\
-             supervisor: {{ socket: {base}/run/s, command: [none] }}\ntls: {{ development: {base}/tls }}\n"
+             supervisor: {{ socket: {base}/run/s, command: [\"true\"] }}\ntls: {{ development: {base}/tls }}\n"
         );
         let file = self.path("regent.yaml");
         fs::write(&file, settings).expect("settings");

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use regent_core::backup::BackupStatus;
+use regent_core::settings::Settings;
 use regent_core::view::ClusterView;
 use serde::de::DeserializeOwned;
 
@@ -55,6 +56,15 @@ impl Agent {
     /// The agent does not answer.
     pub async fn cluster(&self) -> Result<ClusterView, Error> {
         self.get("/cluster").await
+    }
+
+    /// The cluster's settings in force.
+    ///
+    /// # Errors
+    ///
+    /// The agent does not answer.
+    pub async fn settings(&self) -> Result<Settings, Error> {
+        self.get("/config").await
     }
 
     /// How the backups are, as the archive process beside that agent knows it.

@@ -7,8 +7,11 @@
 //!
 //! An event: time (4 bytes), kind (1), server (4), size (4), position (4), flags (2), then what depends on its kind.
 
+mod directories;
 mod events;
 mod gtid;
+mod scheduled;
+mod statements;
 #[cfg(test)]
 mod tests;
 
@@ -16,9 +19,11 @@ use jiff::Timestamp;
 use regent_core::EngineKind;
 use regent_core::position::Position;
 
+pub(crate) use directories::blank_directories;
 use events::{ends, list, mariadb, number, previous, tagged, untagged};
 pub(crate) use gtid::Gtid;
 use gtid::join;
+pub(crate) use scheduled::track_disabled_events;
 
 /// How a binary log begins.
 const MAGIC: [u8; 4] = [0xfe, b'b', b'i', b'n'];
@@ -51,8 +56,10 @@ mod kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Begins {
     pub(crate) gtid: Gtid,
-    /// When it was committed, on the server that did it first; MariaDB counts whole seconds.
+    /// The time that the event states. A session can set it; see [`crate::write_times`].
     pub(crate) at: Timestamp,
+    /// Where it begins in its file.
+    pub(crate) offset: u64,
 }
 
 /// Why a walk has ended.
@@ -84,8 +91,7 @@ pub(crate) struct Walk {
 #[derive(Clone, Debug)]
 struct Open {
     begins: Begins,
-    /// Offset of its first event.
-    from: u64,
+
     /// One statement that commits by itself (MariaDB).
     alone: bool,
     /// Its last event is passed, or is being passed.
@@ -117,7 +123,7 @@ impl Walk {
 
     /// The transaction that has begun and not ended, and its offset.
     pub(crate) fn open(&self) -> Option<(&Gtid, u64)> {
-        self.open.as_ref().map(|open| (&open.begins.gtid, open.from))
+        self.open.as_ref().map(|open| (&open.begins.gtid, open.begins.offset))
     }
 
     /// Goes on with the next file.
@@ -186,7 +192,7 @@ impl Walk {
                 if !wanted(&begins) {
                     return Ok((passed, Stop::Unwanted));
                 }
-                self.open = Some(Open { begins, from: self.offset, alone, ends: false });
+                self.open = Some(Open { begins, alone, ends: false });
             }
             self.rest = size;
         }
@@ -208,13 +214,13 @@ impl Walk {
                 self.close();
                 let (gtid, micros) = if kind == kind::GTID { untagged(event) } else { tagged(event) }.ok_or_else(damaged)?;
                 let at = i64::try_from(micros).ok().and_then(|micros| Timestamp::from_microsecond(micros).ok());
-                return Ok(Some((Begins { gtid, at: at.ok_or_else(damaged)? }, false)));
+                return Ok(Some((Begins { gtid, at: at.ok_or_else(damaged)?, offset }, false)));
             }
             kind::MARIADB_GTID => {
                 self.close();
                 let (gtid, flags) = mariadb(event).ok_or_else(damaged)?;
                 let at = Timestamp::from_second(number(event, 0, 4).unwrap_or(0).cast_signed()).map_err(|_| damaged())?;
-                return Ok(Some((Begins { gtid, at }, flags & 1 == 1)));
+                return Ok(Some((Begins { gtid, at, offset }, flags & 1 == 1)));
             }
             kind::PREVIOUS => self.held = join(&self.held, &Position::Mysql(previous(event).ok_or_else(damaged)?)),
             kind::MARIADB_LIST => {

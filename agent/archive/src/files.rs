@@ -16,7 +16,8 @@ use crate::error::Error;
 use crate::layout::{Piece, Reign};
 use crate::line::counts;
 use crate::place::Log;
-use crate::{binlog, wal};
+use crate::write_times::{self, Cut};
+use crate::{binlog, wal, wal_edit};
 
 /// Bytes that are looked at at once.
 const BUFFER: usize = 4 << 20;
@@ -32,6 +33,8 @@ pub(crate) struct Files {
     done: Vec<(Reign, PathBuf)>,
     /// What each epoch has stored whole.
     stored: BTreeMap<Reign, Position>,
+    /// For a target time in a binlog.
+    cut: Option<Cut>,
 }
 
 // === impl Files ===
@@ -43,12 +46,14 @@ impl Files {
             Position::Mariadb(_) => EngineKind::Mariadb,
             Position::Postgres(_) => EngineKind::Postgres,
         };
-        Self { into: into.to_owned(), plan, engine, open: None, begun: false, done: Vec::new(), stored: BTreeMap::new() }
+        let cut = if let Wish::At(at) = plan.wish { Some(Cut::new(at)) } else { None };
+        Self { into: into.to_owned(), plan, engine, cut, open: None, begun: false, done: Vec::new(), stored: BTreeMap::new() }
     }
 
     /// Writes what a piece holds.
     pub(crate) fn take(&mut self, piece: &Piece, mut bytes: &[u8]) -> Result<(), Error> {
-        for extent in &piece.extents {
+        let windows = write_times::decode(piece, bytes);
+        for (index, extent) in piece.extents.iter().enumerate() {
             let some = usize::try_from(extent.bytes).ok().filter(|some| *some <= bytes.len());
             let (own, rest) = bytes.split_at(some.ok_or_else(|| Error::damaged(&extent.file, "its piece ends too early"))?);
             bytes = rest;
@@ -68,6 +73,12 @@ impl Files {
             let at = if self.engine == EngineKind::Postgres { extent.offset } else { *length };
             file.write_all_at(own, at).map_err(Error::local("write below", &self.into))?;
             *length = at + extent.bytes;
+            if let Some((cut, windows)) = self.cut.as_mut().zip(windows.get(index)) {
+                cut.see_windows((self.done.len() - 1, at), windows);
+            }
+        }
+        if let Some((cut, (.., length))) = self.cut.as_mut().zip(self.open.as_ref()) {
+            cut.see_piece((self.done.len() - 1, *length), piece.complete);
         }
         self.stored.insert(piece.reign, piece.reaches.clone());
         self.begun = true;
@@ -100,8 +111,8 @@ impl Files {
 
     fn finish_binlog(self, base: Position) -> Result<Log, Error> {
         let mut walk = binlog::Walk::new(self.engine, base);
-        let (mut files, mut over) = (Vec::new(), None);
-        for (reign, path) in &self.done {
+        let (mut files, mut over, mut is_coarse) = (Vec::new(), None, false);
+        for (index, (reign, path)) in self.done.iter().enumerate() {
             // Behind the first transaction that is not wanted nothing is: of an epoch, or of all.
             if over.is_some_and(|(ended, all)| all || ended == *reign) {
                 fs::remove_file(path).map_err(Error::local("remove", path))?;
@@ -115,39 +126,35 @@ impl Files {
                     || stored.is_some_and(|stored| !begins.gtid.is_in(stored))
                 {
                     refused = Some(false);
-                } else if !begins.gtid.is_in(&held) && !is_wanted(&self.plan.wish, begins) {
-                    refused = Some(true);
+                } else if !begins.gtid.is_in(&held) {
+                    is_coarse |= self.cut.as_ref().is_some_and(|cut| cut.is_unsampled((index, begins.offset)));
+                    refused = (!self.is_wanted(index, begins)).then_some(true);
                 }
                 refused.is_none()
             };
-            let failed = || Error::local("read", path);
-            let mut file = OpenOptions::new().read(true).write(true).open(path).map_err(failed())?;
-            let mut bytes = Vec::new();
-            loop {
-                let before = bytes.len();
-                let read = file.by_ref().take(BUFFER as u64).read_to_end(&mut bytes).map_err(failed())?;
-                debug_assert_eq!(bytes.len(), before + read);
-                let (passed, stop) =
-                    walk.pass(&bytes, &mut wanted).map_err(|why| Error::damaged(&path.display().to_string(), why))?;
-                bytes.drain(..passed);
-                if stop == binlog::Stop::Unwanted || read == 0 {
-                    break;
-                }
-            }
-            walk.settle();
-            // The beginning of a transaction whose end nobody has.
-            let torn = walk.open().map(|(_, from)| from);
-            file.set_len(torn.unwrap_or_else(|| walk.offset())).map_err(Error::local("cut", path))?;
+            // A MariaDB transaction counts only with its last event, so the cut may fall inside one.
+            let late =
+                self.cut.as_ref().and_then(Cut::late).filter(|(file, _)| *file == index && self.engine == EngineKind::Mariadb);
+            cut_binlog(path, &mut walk, late.map(|(_, offset)| offset), &mut wanted)?;
+            refused = refused.or_else(|| late.map(|_| true));
             over = refused.map(|all| (*reign, all));
             walk.next_file();
             files.push(path.clone());
         }
-        Ok(Log { files, reaches: walk.held().clone() })
+        Ok(Log { files, reaches: walk.held().clone(), is_coarse: is_coarse && self.engine == EngineKind::Mariadb })
+    }
+
+    /// Whether the recovery target includes a transaction of the file with this index.
+    fn is_wanted(&self, file: usize, begins: &binlog::Begins) -> bool {
+        match &self.plan.wish {
+            Wish::Before(text) => !text.trim().eq_ignore_ascii_case(&begins.gtid.to_string()),
+            Wish::Latest | Wish::At(_) => self.cut.as_ref().is_none_or(|cut| cut.includes((file, begins.offset), begins.at)),
+        }
     }
 
     fn finish_wal(self, base: &WalPosition) -> Result<Log, Error> {
         let Some(Position::Postgres(last)) = self.plan.pieces.last().map(|piece| piece.reaches.clone()) else {
-            return Ok(Log { files: Vec::new(), reaches: Position::Postgres(base.clone()) });
+            return Ok(Log { files: Vec::new(), reaches: Position::Postgres(base.clone()), is_coarse: false });
         };
         let (mut segments, mut files, mut size) = (BTreeMap::new(), BTreeSet::new(), 0);
         for (_, path) in &self.done {
@@ -170,7 +177,7 @@ impl Files {
             }
         }
         let Some(first) = segments.keys().next().copied() else {
-            return Ok(Log { files: files.into_iter().collect(), reaches: Position::Postgres(base.clone()) });
+            return Ok(Log { files: files.into_iter().collect(), reaches: Position::Postgres(base.clone()), is_coarse: false });
         };
         let mut walk = wal::Walk::new(size, first * size);
         let named = if let Wish::Before(text) = &self.plan.wish { text.trim() } else { "" };
@@ -209,10 +216,11 @@ impl Files {
             // A segment of a timeline that was left, or one that was removed above.
             let _gone = fs::remove_file(path);
         }
+        wal_edit::cancel_uncommitted_drops(&self.into, base.lsn.0)?;
         let reaches = settle(WalPosition { lsn: Lsn(end), ..last });
         let reaches = if base.contains(&reaches) { base.clone() } else { reaches };
         let files: Result<Vec<PathBuf>, Error> = files.into_iter().map(|path| named_for(path, reaches.timeline)).collect();
-        Ok(Log { files: files?, reaches: Position::Postgres(reaches) })
+        Ok(Log { files: files?, reaches: Position::Postgres(reaches), is_coarse: false })
     }
 }
 
@@ -229,13 +237,36 @@ fn named_for(path: PathBuf, timeline: u32) -> Result<PathBuf, Error> {
     Ok(renamed)
 }
 
-/// Whether the wish has the transaction: what was acknowledged before an instant has a time before it.
-fn is_wanted(wish: &Wish, begins: &binlog::Begins) -> bool {
-    match wish {
-        Wish::Latest => true,
-        Wish::At(at) => begins.at < *at,
-        Wish::Before(text) => !text.trim().eq_ignore_ascii_case(&begins.gtid.to_string()),
+/// Truncates a binlog before the first transaction that is not `wanted`, is incomplete, or reaches beyond `late`.
+fn cut_binlog(
+    path: &Path,
+    walk: &mut binlog::Walk,
+    late: Option<u64>,
+    wanted: &mut dyn FnMut(&binlog::Begins) -> bool,
+) -> Result<(), Error> {
+    let failed = || Error::local("read", path);
+    let mut file = OpenOptions::new().read(true).write(true).open(path).map_err(failed())?;
+    let mut bytes = Vec::new();
+    let mut pass = |walk: &mut binlog::Walk, limit: u64, wanted: &mut dyn FnMut(&binlog::Begins) -> bool| {
+        let mut rest = file.by_ref().take(limit);
+        loop {
+            let read = rest.by_ref().take(BUFFER as u64).read_to_end(&mut bytes).map_err(failed())?;
+            let (passed, stop) = walk.pass(&bytes, wanted).map_err(|why| Error::damaged(&path.display().to_string(), why))?;
+            bytes.drain(..passed);
+            if stop == binlog::Stop::Unwanted || read == 0 {
+                walk.settle();
+                return Ok::<_, Error>(());
+            }
+        }
+    };
+    pass(walk, late.unwrap_or(u64::MAX), wanted)?;
+    if late.is_some() && walk.open().is_none() {
+        // Events between transactions, such as the file's header, must stay whole.
+        pass(walk, u64::MAX, &mut |_| false)?;
     }
+    // The beginning of a transaction whose end nobody has.
+    let torn = walk.open().map(|(_, from)| from);
+    file.set_len(torn.unwrap_or_else(|| walk.offset())).map_err(Error::local("cut", path))
 }
 
 /// What lies up to a fork belongs to the timeline before.
@@ -257,7 +288,7 @@ pub(crate) fn segment(name: &str, size: u64) -> Option<(u32, u64)> {
 }
 
 /// Its first page says how large all segments are.
-fn segment_size(path: &Path) -> Result<u64, Error> {
+pub(crate) fn segment_size(path: &Path) -> Result<u64, Error> {
     let mut size = [0; 4];
     File::open(path).and_then(|file| file.read_exact_at(&mut size, 32)).map_err(Error::local("read", path))?;
     let size = u64::from(u32::from_le_bytes(size));

@@ -1,5 +1,6 @@
 //! What lies in the store, and under which names. Pure.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -64,6 +65,12 @@ pub struct Manifest {
     /// What was checked on the copy before it was stored, in words.
     #[serde(default)]
     pub checked: Vec<String>,
+    /// The database parameters that the data depend on, as they were configured. `None`: an earlier release recorded none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<BTreeMap<String, String>>,
+    /// PostgreSQL: OIDs of databases whose `DROP DATABASE` had begun. Their files may be incomplete in this backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub invalid_databases: Vec<u32>,
 }
 
 /// A base was promoted, written to and read after it was stored.
@@ -151,6 +158,11 @@ pub(crate) mod name {
     pub(crate) const EPOCHS: &str = "epochs";
     pub(crate) const LOG: &str = "log";
     pub(crate) const INDEX: &str = "index";
+    pub(crate) const DRILLS: &str = "drills";
+
+    pub(crate) fn drill(number: u64) -> String {
+        format!("{DRILLS}/{number:020}.json")
+    }
 
     pub(crate) fn manifest(base: &BaseId) -> String {
         format!("{BASES}/{base}/manifest.json")
@@ -241,6 +253,8 @@ impl Manifest {
             encrypted: false,
             member: String::new(),
             checked: Vec::new(),
+            settings: None,
+            invalid_databases: Vec::new(),
         }
     }
 }

@@ -6,6 +6,7 @@
 //!                               /log/<epoch>/<number>       new bytes of the server's own log files, one header each
 //!                               /index/<epoch>/<from>-<to>  the headers of many pieces, so that nobody reads them one by one
 //!                               /base/<time>-<random>/manifest.json, part/<number>, verified.json
+//!                               /drills/<time>.json         the outcome of a restore drill
 //! ```
 //!
 //! No name is ever written twice: founding and epoch are part of it, and the lease gives each epoch one writer.
@@ -30,6 +31,8 @@ mod ship;
 mod store;
 mod tail;
 mod wal;
+pub mod wal_edit;
+mod write_times;
 
 pub use ask::Agent;
 pub use catalogue::{Catalogue, Plan, Refusal, Span, Wish};

@@ -81,6 +81,13 @@ impl Answer {
         Self { founding, last: catalogue.last_seen(), found: catalogue.answer(wish).and_then(begun), twice }
     }
 
+    /// The facts by which an operator tells backup histories apart.
+    fn describe(&self) -> String {
+        let version = self.found.as_ref().map(|(_, base)| format!(", version {}", base.manifest.server_version));
+        let last = self.last.map(|last| format!(", last written {last}"));
+        format!("{} (since {}{}{})", self.founding.id, self.founding.at, last.unwrap_or_default(), version.unwrap_or_default())
+    }
+
     fn life(&self) -> u64 {
         cluster_and_life(&self.founding.id).1
     }
@@ -138,7 +145,7 @@ fn one_of(answers: Vec<Answer>) -> Result<Answer, Refusal> {
 }
 
 fn ambiguous<'a>(answers: impl Iterator<Item = &'a Answer>) -> Refusal {
-    let names: Vec<String> = answers.map(|answer| format!("{} (since {})", answer.founding.id, answer.founding.at)).collect();
+    let names: Vec<String> = answers.map(Answer::describe).collect();
     let why = format!("more than one history of this name has that, say which one is meant by --founding: {}", names.join(", "));
     Refusal { why, before: None, after: None }
 }

@@ -1,6 +1,7 @@
 //! What one founding has in the store: read and written whole.
 
 mod base;
+mod drills;
 mod expire;
 mod key;
 mod life;

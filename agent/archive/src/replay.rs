@@ -5,6 +5,7 @@
 //!   MySQL, MariaDB   relay.000001, relay.000002 …      as if a primary had sent it: the applier takes it from there
 //! ```
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, lchown};
@@ -34,6 +35,21 @@ pub fn lay(log: &Log, data: &Path) -> Result<(), Error> {
         Position::Postgres(reaches) => lay_wal(log, reaches, &data.join("pg_wal")),
         Position::Mysql(_) | Position::Mariadb(_) => lay_relay_logs(log, data),
     }
+}
+
+/// The scheduled events that `log` leaves disabled: database and name, in lower case. Call it before [`lay`].
+///
+/// # Errors
+///
+/// A file cannot be read.
+pub fn disabled_events(log: &Log) -> Result<BTreeSet<(String, String)>, Error> {
+    let mut disabled = BTreeSet::new();
+    if !matches!(log.reaches, Position::Postgres(_)) {
+        for file in &log.files {
+            crate::binlog::track_disabled_events(file, &mut disabled).map_err(Error::local("read", file))?;
+        }
+    }
+    Ok(disabled)
 }
 
 /// Removes by what a server, or its supervisor, knows again whose data these are: they begin a life of their own.
@@ -123,6 +139,7 @@ fn lay_relay_logs(log: &Log, data: &Path) -> Result<(), Error> {
         let name = format!("{RELAY_LOG}.{:06}", number + 1);
         let target = data.join(&name);
         fs::rename(file, &target).map_err(Error::local("move the log to", &target))?;
+        crate::binlog::blank_directories(&target).map_err(Error::local("edit", &target))?;
         index.push_str(&format!("./{name}\n"));
     }
     let path = data.join(format!("{RELAY_LOG}.index"));

@@ -42,6 +42,10 @@ impl Key {
         Ok(key)
     }
 
+    pub(crate) fn has_secret(&self) -> bool {
+        !self.identities.is_empty()
+    }
+
     /// Keys of the classic kind are what most people have, and what `age-keygen` of most distributions makes.
     #[allow(deprecated)]
     fn take(&mut self, line: &str) -> Option<()> {

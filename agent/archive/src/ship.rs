@@ -23,6 +23,7 @@ use crate::error::Error;
 use crate::layout::{Extent, Piece, Reign};
 use crate::place::{Place, blocking};
 use crate::tail::{Failed, Tail};
+use crate::write_times::{self, Sampler};
 
 /// Bytes of one piece, before they are compressed.
 const SIZE: usize = 16 << 20;
@@ -67,6 +68,8 @@ pub struct Shipper {
     place: Place,
     data: PathBuf,
     run: Option<Run>,
+    /// Of the binlog, in this epoch.
+    sampler: Option<(Reign, Sampler)>,
     /// The log has begun anew, and no round has said so yet: one that fails afterwards says nothing.
     gap: bool,
 }
@@ -94,7 +97,7 @@ impl Shipper {
     /// For the server on `data`.
     #[must_use]
     pub fn new(place: Place, data: PathBuf) -> Self {
-        Self { place, data, run: None, gap: false }
+        Self { place, data, run: None, sampler: None, gap: false }
     }
 
     /// Stores everything that is new. What was not done because of an error is done by the next round.
@@ -103,6 +106,7 @@ impl Shipper {
     ///
     /// The store refuses or is away, or the log cannot be read.
     pub async fn round(&mut self, serving: &Serving) -> Result<Shipped, Error> {
+        let sampler = self.sampler(serving)?;
         let mut run = match self.run.take().filter(|run| run.reign == serving.reign) {
             Some(run) => run,
             None => self.begin(serving).await?,
@@ -170,8 +174,19 @@ impl Shipper {
                 last: fresh.last,
                 stored: 0,
             };
-            run.waits = Some(self.place.seal_piece(piece, fresh.bytes).await?);
+            let bytes = with_write_times(fresh.bytes, sampler.clone(), piece.extents.clone()).await?;
+            run.waits = Some(self.place.seal_piece(piece, bytes).await?);
         }
+    }
+
+    /// PostgreSQL needs none: its commit records carry the server's own clock.
+    fn sampler(&mut self, serving: &Serving) -> Result<Option<Sampler>, Error> {
+        self.sampler.take_if(|(reign, _)| *reign != serving.reign);
+        if self.sampler.is_none() && !matches!(serving.held, Position::Postgres(_)) {
+            self.sampler =
+                Some((serving.reign, Sampler::start(&self.data).map_err(Error::local("watch the binlog in", &self.data))?));
+        }
+        Ok(self.sampler.as_ref().map(|(_, sampler)| sampler.clone()))
     }
 
     /// An index is a help, and can be made later.
@@ -179,11 +194,22 @@ impl Shipper {
         if run.loose.len() < INDEXED {
             return;
         }
-        match self.place.store_index(&run.loose).await {
-            Ok(()) => run.loose.clear(),
+        // A retry writes the same range, because the first upload may have arrived.
+        match self.place.store_index(&run.loose[..INDEXED]).await {
+            Ok(()) => drop(run.loose.drain(..INDEXED)),
             Err(error) => tracing::debug!(%error, "The index waits"),
         }
     }
+}
+
+async fn with_write_times(mut bytes: Vec<u8>, sampler: Option<Sampler>, extents: Vec<Extent>) -> Result<Vec<u8>, Error> {
+    let Some(sampler) = sampler.filter(|_| !bytes.is_empty()) else { return Ok(bytes) };
+    blocking(move || {
+        let windows: Vec<_> = extents.iter().map(|extent| sampler.take(extent)).collect();
+        bytes.extend(write_times::encode(&windows));
+        Ok(bytes)
+    })
+    .await
 }
 
 fn unreadable(failed: Failed) -> Error {

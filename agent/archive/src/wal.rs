@@ -33,6 +33,9 @@ pub(crate) struct Ends {
     pub(crate) from: u64,
 }
 
+/// Gets the LSN and the first bytes of each whole record, and returns whether to go on.
+pub(crate) type Visitor<'a> = dyn FnMut(u64, &[u8]) -> bool + 'a;
+
 /// Why a walk has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
@@ -76,6 +79,11 @@ impl Walk {
 
     /// Passes `bytes`, which follow what was given before. It ends before a transaction's end that `wanted` refuses.
     pub(crate) fn pass(&mut self, bytes: &[u8], wanted: &mut dyn FnMut(&Ends) -> bool) -> Stop {
+        self.visit(bytes, &mut |from, head| ends(from, head).is_none_or(|ends| wanted(&ends)))
+    }
+
+    /// Like [`Walk::pass`], for records of every kind.
+    pub(crate) fn visit(&mut self, bytes: &[u8], wanted: &mut Visitor<'_>) -> Stop {
         let mut all = std::mem::take(&mut self.carried);
         all.extend_from_slice(bytes);
         let mut at = 0;
@@ -96,7 +104,7 @@ impl Walk {
     }
 
     /// Passes one thing; 0 where more bytes are needed.
-    fn step(&mut self, left: &[u8], wanted: &mut dyn FnMut(&Ends) -> bool) -> Result<usize, Stop> {
+    fn step(&mut self, left: &[u8], wanted: &mut Visitor<'_>) -> Result<usize, Stop> {
         if self.lsn < self.empty {
             return Ok(left.len().min(usize::try_from(self.empty - self.lsn).unwrap_or(usize::MAX)));
         }
@@ -156,10 +164,10 @@ impl Walk {
         Ok(size)
     }
 
-    fn end(&mut self, some: usize, wanted: &mut dyn FnMut(&Ends) -> bool) -> Result<usize, Stop> {
+    fn end(&mut self, some: usize, wanted: &mut Visitor<'_>) -> Result<usize, Stop> {
         let end = self.lsn + some as u64;
         if let Some((from, head)) = self.head.take() {
-            if ends(from, &head).is_some_and(|ends| !wanted(&ends)) {
+            if !wanted(from, &head) {
                 return Err(Stop::End);
             }
             if is_switch(&head) {
@@ -174,13 +182,42 @@ impl Walk {
     }
 }
 
+/// The offset of the main data in a record without block references.
+pub(crate) fn main_data(head: &[u8]) -> Option<usize> {
+    let mut data = 24;
+    loop {
+        match head.get(data)? {
+            // Origin, and the transaction above.
+            253 => data += 3,
+            252 => data += 5,
+            255 => return Some(data + 2),
+            254 => return Some(data + 5),
+            _ => return None,
+        }
+    }
+}
+
+/// Where the bytes of a record lie between the page headers: LSN and length of each fragment.
+pub(crate) fn fragments(segment: u64, mut lsn: u64, mut length: u64) -> Vec<(u64, usize)> {
+    let mut all = Vec::new();
+    while length > 0 {
+        if lsn.is_multiple_of(PAGE) {
+            lsn += if lsn.is_multiple_of(segment) { LONG } else { SHORT };
+        }
+        let some = length.min(PAGE - lsn % PAGE);
+        all.push((lsn, usize::try_from(some).unwrap_or(0)));
+        (lsn, length) = (lsn + some, length - some);
+    }
+    all
+}
+
 /// Kind 0, the log itself: the rest of the segment stays empty.
 fn is_switch(head: &[u8]) -> bool {
     head.len() >= 18 && head[17] == 0 && head[16] & 0xf0 == 0x40
 }
 
 /// Kind 1, transactions: committed, aborted, and both of what was prepared before. Their time is the first of their data.
-fn ends(from: u64, head: &[u8]) -> Option<Ends> {
+pub(crate) fn ends(from: u64, head: &[u8]) -> Option<Ends> {
     if head.len() < 24 || head[17] != 1 {
         return None;
     }
@@ -189,17 +226,7 @@ fn ends(from: u64, head: &[u8]) -> Option<Ends> {
         0x20 | 0x40 => false,
         _ => return None,
     };
-    let mut data = 24;
-    loop {
-        match head.get(data)? {
-            // Origin, and the transaction above.
-            253 => data += 3,
-            252 => data += 5,
-            255 => break data += 2,
-            254 => break data += 5,
-            _ => return None,
-        }
-    }
+    let data = main_data(head)?;
     let micros = i64::from_le_bytes(head.get(data..data + 8)?.try_into().ok()?);
     let at = Timestamp::from_microsecond(micros.checked_add(EPOCH * 1_000_000)?).ok()?;
     Some(Ends { id: u32::from_le_bytes(head[4..8].try_into().ok()?), at, commits, from })

@@ -47,6 +47,27 @@ pub struct BackupStatus {
     pub kept: bool,
     /// What a person should mend; empty: nothing.
     pub trouble: String,
+    /// The latest restore drill, or a later restore that failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drill: Option<Drill>,
+}
+
+/// The outcome of a restore drill, or of a restore that failed. The backup repository stores it in this form.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Drill {
+    /// When it ended, ms since 1970.
+    pub at_ms: u64,
+    /// The member that ran it.
+    pub member: String,
+    /// The base backup that it restored; empty if it failed before choosing one.
+    pub base: String,
+    /// Size of the WAL or binlog to replay, bytes.
+    pub log_bytes: u64,
+    /// Time for download and replay, ms.
+    pub duration_ms: u64,
+    /// Why it failed; empty if it passed.
+    pub error: String,
 }
 
 /// Requests to a store since the archive process was started, by kind: stores charge for each.

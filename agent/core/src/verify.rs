@@ -109,6 +109,9 @@ pub struct Look {
     /// How much of that went into reading the rows, µs: a larger piece costs more of it, and no more of the rest.
     #[serde(default)]
     pub read_us: u64,
+    /// Version of the digest. Digests of two versions cannot be compared.
+    #[serde(default)]
+    pub digest_version: u8,
 }
 
 /// Some tables of a server, in their order.
@@ -139,6 +142,9 @@ pub enum Question {
         /// It must have applied this first; a primary is asked without.
         #[serde(default)]
         reach: Option<String>,
+        /// The asker's [`Look::digest_version`].
+        #[serde(default)]
+        digest_version: u8,
     },
     /// Begin a pass now.
     Begin,
@@ -221,7 +227,7 @@ impl Look {
     /// A look at a whole table, as far as nothing else is said.
     #[must_use]
     pub fn new(seen: Seen) -> Self {
-        Self { seen, until: None, end: None, position: String::new(), took_us: 0, read_us: 0 }
+        Self { seen, until: None, end: None, position: String::new(), took_us: 0, read_us: 0, digest_version: 0 }
     }
 
     /// How long the server took.

@@ -72,16 +72,25 @@ pub(crate) async fn line(client: &Client) -> Option<String> {
 
 fn headline(status: &BackupStatus, now: Timestamp) -> String {
     let ago = |ms: u64| Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(0)).ok().map(|at| age(now.duration_since(at)));
-    let restorable = status
-        .restorable_ms
-        .and_then(ago)
-        .map_or_else(|| "nothing can be restored yet".to_owned(), |age| format!("restorable up to {age} ago"));
+    let has_failed = status.drill.as_ref().is_some_and(|drill| !drill.error.is_empty());
+    let restorable = status.restorable_ms.and_then(ago).map_or_else(
+        || "nothing can be restored yet".to_owned(),
+        |age| format!("{} up to {age} ago", if has_failed { "archived" } else { "restorable" }),
+    );
     let base = status.newest().and_then(|base| ago(base.at_ms)).map(|age| format!("newest base {age} ago"));
     let gaps = status.gaps;
     let gaps = (gaps > 0).then(|| format!("{gaps} {}", if gaps == 1 { "gap" } else { "gaps" }));
     let kept = status.kept.then(|| "what there was before the restore is kept until `regentctl restore --done`".to_owned());
     let doing = Some(status.doing.clone()).filter(|doing| !doing.is_empty());
-    let parts = [Some(restorable), base, gaps, Some(tables::bytes(status.stored_bytes)), doing, kept, trouble(status, now)];
+    let drill = match &status.drill {
+        None => base.as_ref().map(|_| "no restore drill yet".to_owned()),
+        Some(drill) if drill.error.is_empty() => {
+            ago(drill.at_ms).map(|age| format!("restore drill passed {age} ago in {} s", drill.duration_ms.div_ceil(1000)))
+        }
+        Some(_) => None,
+    };
+    let parts =
+        [Some(restorable), base, gaps, drill, Some(tables::bytes(status.stored_bytes)), doing, kept, trouble(status, now)];
     format!("backups: {}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }
 

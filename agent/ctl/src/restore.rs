@@ -54,7 +54,7 @@ pub(crate) async fn run(client: &Client, wish: &Restore, output: Output) -> Resu
             return crate::print(output, &plan, || words(&plan));
         }
         if output == Output::Table {
-            println!("{}", words(&plan));
+            println!("{}", plan_of(&plan));
         }
     }
     let question = match to {
@@ -155,6 +155,11 @@ async fn keeps<'v>(client: &Client, view: &'v ClusterView) -> Option<&'v MemberV
 
 pub(crate) fn words(value: &Value) -> String {
     value["message"].as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// What a dry run printed, for use before the real run.
+pub(crate) fn plan_of(dry_run: &Value) -> String {
+    words(dry_run).trim_end_matches("Nothing was changed: this was a dry run.").trim_end().to_owned()
 }
 
 fn shown(status: &RestoreStatus) -> String {

@@ -8,7 +8,7 @@ use crate::args::{Output, Upgrade};
 use crate::change::confirm;
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::restore::{follow, words};
+use crate::restore::{follow, plan_of, words};
 
 /// `regentctl upgrade`
 pub(crate) async fn run(client: &Client, wish: &Upgrade, output: Output) -> Result<(), Failure> {
@@ -27,7 +27,7 @@ pub(crate) async fn run(client: &Client, wish: &Upgrade, output: Output) -> Resu
         return crate::print(output, &plan, || words(&plan));
     }
     if output == Output::Table {
-        println!("{}", words(&plan));
+        println!("{}", plan_of(&plan));
     }
     if !wish.rehearse {
         let question = format!("Upgrade {} on {} now? Nobody can write meanwhile.", view.name, by.name);

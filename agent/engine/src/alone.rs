@@ -18,6 +18,9 @@ use crate::error::EngineError;
 use crate::host::Host;
 use crate::types::Donor;
 
+/// PostgreSQL: the directory inside a copy into which [`Alone::copy`] writes its tablespaces.
+pub const COPIED_TABLESPACES: &str = "regent_tablespaces.new";
+
 /// How far a replay is.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Replayed {
@@ -27,6 +30,17 @@ pub struct Replayed {
     pub is_over: bool,
     /// A number that grows with what it reads and writes, within one long statement, too. 0 where the position does so.
     pub work: u64,
+}
+
+/// What [`Alone::hand_over`] does to restored data.
+#[derive(Clone, Debug, Default)]
+pub struct Handover {
+    /// Disable all scheduled events.
+    pub hold_events: bool,
+    /// Scheduled events that the replayed log has disabled: database and name, in lower case.
+    pub disabled_events: std::collections::BTreeSet<(String, String)>,
+    /// [`Alone::invalid_databases`] of the base backup; `None` if unknown.
+    pub invalid_in_base: Option<Vec<u32>>,
 }
 
 /// What is asked of a private server, beside what [`crate::Engine`] has.
@@ -89,4 +103,18 @@ pub trait Alone: Send + Sync {
     /// # Errors
     /// Something is left.
     async fn finish(&self, host: &dyn Host, all: &Position, deadline: Duration) -> Result<(), EngineError>;
+
+    /// PostgreSQL: OIDs of the databases that an unfinished `DROP DATABASE` has made invalid.
+    ///
+    /// # Errors
+    /// The server does not answer.
+    async fn invalid_databases(&self, _deadline: Duration) -> Result<Vec<u32>, EngineError> {
+        Ok(Vec::new())
+    }
+
+    /// The last step of a restore. Returns what the operator must know about the data: what acts by itself, holds locks, or is empty.
+    ///
+    /// # Errors
+    /// The server does not answer.
+    async fn hand_over(&self, handover: &Handover, deadline: Duration) -> Result<Vec<String>, EngineError>;
 }

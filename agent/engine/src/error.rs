@@ -36,6 +36,8 @@ pub enum Fault {
     Wraparound,
     /// PostgreSQL: text is sorted otherwise than when its indexes were made. They miss rows, and unique ones let doubles in.
     Collation,
+    /// PostgreSQL: the server runs without `postgresql.conf`, which it could not read.
+    SettingsFile,
     /// MariaDB: tables whose rows a crash may leave otherwise than the replicas have them.
     CrashUnsafe,
     /// MariaDB: the system tables are of an older version than the server.
@@ -81,6 +83,7 @@ impl Fault {
             Self::Collation => Some(
                 "on the primary, run REINDEX DATABASE in each, then ALTER DATABASE … REFRESH COLLATION VERSION; or go back to the old image",
             ),
+            Self::SettingsFile => Some("correct the line that the server's log names, and restart this member"),
             Self::CrashUnsafe => Some("ALTER TABLE … ENGINE=InnoDB"),
             Self::SystemTables => Some("run mariadb-upgrade on this member"),
             Self::Archive => Some("look at archive_command and at the server's log"),
@@ -106,6 +109,7 @@ impl Fault {
             Self::ReadOnly => "read_only",
             Self::Locked => "locked",
             Self::Collation => "collation",
+            Self::SettingsFile => "settings_file",
             Self::CrashUnsafe => "crash_unsafe",
             Self::SystemTables => "system_tables",
             Self::Archive => "archive",
@@ -124,6 +128,11 @@ impl Fault {
 // === impl EngineError ===
 
 impl EngineError {
+    /// The same error, naming the object that it is about.
+    pub(crate) fn about(self, object: impl std::fmt::Display) -> Self {
+        Self { detail: format!("{object}: {}", self.detail), ..self }
+    }
+
     /// A failed call.
     #[must_use]
     pub fn new(doing: &'static str, fault: Fault, detail: impl Into<String>) -> Self {

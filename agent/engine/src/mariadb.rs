@@ -31,7 +31,6 @@ mod launch;
 mod marker;
 mod origins;
 mod outside;
-mod part;
 mod passwords;
 mod people;
 mod receive;
@@ -87,6 +86,7 @@ pub struct Mariadb {
     logs: my_kept_log::Found,
     places: my_places::Places,
     brake: my_brake::Brake,
+    parts: crate::my_part::PartialRestore,
     reviewed: StdMutex<review::Known>,
 }
 
@@ -122,6 +122,7 @@ impl Mariadb {
             logs: my_kept_log::Found::default(),
             places: my_places::Places::of(EngineKind::Mariadb),
             brake: my_brake::Brake::of(EngineKind::Mariadb, &config),
+            parts: crate::my_part::PartialRestore::new(EngineKind::Mariadb, &config),
             reviewed: StdMutex::default(),
             config,
         })

@@ -1,15 +1,18 @@
 //! What MySQL and MariaDB have in common as servers of one's own ([`crate::alone`]).
 
+use regent_core::EngineKind;
 use regent_supervisor::protocol::Start;
 
+use crate::alone::Handover;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::my_homes;
+use crate::my_copy::Storage;
 use crate::my_session::{Call, Session, identifier};
+use crate::{my_events, my_homes};
 
 /// All tables with rows of their own.
-const TABLES: &str = "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name FROM information_schema.TABLES \
+const TABLES: &str = "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name, ENGINE FROM information_schema.TABLES \
      WHERE TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') AND TABLE_SCHEMA NOT IN ('information_schema', 'performance_schema')";
 
 /// What [`try_out`] makes.
@@ -23,7 +26,8 @@ const NOBODY: u32 = u32::MAX;
 
 /// Reads every row of every table, large values too: how many tables.
 pub(crate) async fn read_all(sql: &mut Session, call: &Call) -> Result<u64, EngineError> {
-    let tables = sql.rows(call, TABLES).await?;
+    let mut tables = sql.rows(call, TABLES).await?;
+    tables.retain(|table| Storage::of(table) != Storage::Elsewhere);
     for table in &tables {
         let name = format!("{}.{}", identifier(table.text("db")), identifier(table.text("name")));
         let rows = sql.rows(call, &format!("CHECKSUM TABLE {name} EXTENDED; SHOW WARNINGS")).await?;
@@ -49,6 +53,37 @@ pub(crate) async fn try_out(sql: &mut Session, call: &Call, open: &str) -> Resul
     Ok(sql.run(call, &format!("DROP DATABASE {TRIAL}")).await?)
 }
 
+/// The users' MEMORY tables.
+pub(crate) async fn memory_tables(sql: &mut Session, call: &Call) -> Result<Vec<String>, EngineError> {
+    let tables = sql.rows(call, &format!("{TABLES} AND ENGINE = 'MEMORY'")).await?;
+    Ok(tables.iter().map(|table| format!("{}.{}", table.text("db"), table.text("name"))).collect())
+}
+
+/// See [`crate::Alone::hand_over`]. The session must write no binlog.
+pub(crate) async fn hand_over(
+    sql: &mut Session,
+    call: &Call,
+    handover: &Handover,
+    kind: EngineKind,
+) -> Result<Vec<String>, EngineError> {
+    let mut notes = Vec::new();
+    for row in
+        sql.rows(call, if kind == EngineKind::Mysql { "XA RECOVER CONVERT XID" } else { "XA RECOVER FORMAT = 'SQL'" }).await?
+    {
+        let length = usize::try_from(row.number("gtrid_length").unwrap_or(0) * 2).unwrap_or(0);
+        let xid = match row.text("data").strip_prefix("0x").and_then(|hex| hex.split_at_checked(length)) {
+            Some((global, branch)) => format!("X'{global}',X'{branch}',{}", row.text("formatID")),
+            None => row.text("data").to_owned(),
+        };
+        notes.push(format!("a prepared XA transaction holds its locks. End it: XA COMMIT {xid} or XA ROLLBACK {xid}"));
+    }
+    notes.extend(
+        memory_tables(sql, call).await?.iter().map(|table| format!("{table} is a MEMORY table, so its rows are not restored")),
+    );
+    notes.extend(my_events::hand_over(sql, call, handover).await?);
+    Ok(notes)
+}
+
 /// See [`crate::Alone::place`].
 pub(crate) async fn place(host: &dyn Host, config: &Config, only_look: bool) -> Result<(), EngineError> {
     const DOING: &str = "bring logs to their own directories";
@@ -66,5 +101,7 @@ pub(crate) async fn work(sql: &mut Session, call: &Call) -> Result<u64, EngineEr
 pub(crate) fn replay(mut start: Start) -> Start {
     start.args.extend(QUICK.map(str::to_owned));
     start.args.push(format!("--server-id={NOBODY}"));
+    // Reading a relay log fails at an event that is larger.
+    start.args.push("--max-allowed-packet=1073741824".to_owned());
     start
 }

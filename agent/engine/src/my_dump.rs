@@ -1,24 +1,33 @@
-//! A server outside that members of the MySQL family read a dump of: what is asked before, and who watches it. How the dump is made stands
-//! with each engine.
+//! The first copy of a MySQL or MariaDB source server that gives no files away.
+//!
+//! A job starts a server on the new directory and gives it the source's system tables, empty. The agent then copies everything else
+//! into it ([`crate::my_copy`]).
 
+use std::convert::Infallible;
 use std::time::Duration;
 
+use futures_util::future::{FusedFuture as _, FutureExt as _};
 use regent_core::EngineKind;
 use regent_core::versions::Version;
 use regent_supervisor::protocol::{Ask, Done, Job, Tool};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::Secret;
-use crate::error::{EngineError, Fault};
+use crate::error::{EngineError, Fault, last_lines};
 use crate::host::Host;
-use crate::my_session::{Call, Session, Target};
+use crate::my_copy::{Program, ProgramKind, Sink, Source, Table, names, step};
+use crate::my_session::{Call, Session, Target, identifier, literal};
 
 pub(crate) const DOING: &str = "copy the server outside";
 /// Questions.
 pub(crate) const ASKS: Duration = Duration::from_secs(60);
-/// Nothing has come for so long: one large row, or a lock, takes less.
-const STALLED: Duration = Duration::from_secs(1800);
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+/// For the new server to start and to get its system tables.
+const STARTS: Duration = Duration::from_secs(1800);
+/// For the whole copy. Each of its statements has a deadline of its own.
+const LONGEST: Duration = Duration::from_secs(30 * 24 * 3600);
+const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// The job's last statement. It tells the agent that the system tables are there.
+pub(crate) const READY: &str = "CREATE DATABASE regent_ready;\n";
 /// Room beside the rows themselves: redo log, undo growth. Bytes.
 const SPARE: u64 = 256 << 20;
 
@@ -89,18 +98,28 @@ pub(crate) async fn size(session: &mut Session, call: &Call, kind: EngineKind) -
     Ok(session.row(call, &sql).await?.and_then(|row| row.number("bytes")).unwrap_or(0))
 }
 
-/// Which databases are dumped: the server's own first, without [`STAY_BEHIND`], then all but those of `left_out`, a list as SQL has it.
-pub(crate) async fn what(session: &mut Session, call: &Call, left_out: &str) -> Result<Vec<String>, EngineError> {
+/// The dump program's arguments for the definitions of the system tables, without [`STAY_BEHIND`].
+pub(crate) async fn system_tables(session: &mut Session) -> Result<Vec<String>, EngineError> {
     // MariaDB's `user` is a view.
     let others = format!(
-        "SELECT TABLE_NAME AS name FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'mysql' \
+        "SELECT CONCAT('--ignore-table=mysql.', TABLE_NAME) FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'mysql' \
          AND (TABLE_TYPE = 'VIEW' OR TABLE_NAME REGEXP '{STAY_BEHIND}')"
     );
-    let databases = format!("SELECT SCHEMA_NAME AS name FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {left_out}");
-    let mut args: Vec<String> =
-        session.rows(call, &others).await?.iter().map(|row| format!("--ignore-table=mysql.{}", row.text("name"))).collect();
-    args.extend(["--databases", "--", "mysql"].map(str::to_owned));
-    args.extend(session.rows(call, &databases).await?.iter().map(|row| row.text("name").to_owned()));
+    let mut args = names(session, &others).await?;
+    args.extend(
+        [
+            "--no-data",
+            "--skip-lock-tables",
+            "--no-tablespaces",
+            "--skip-triggers",
+            "--routines",
+            "--events",
+            "--databases",
+            "--",
+            "mysql",
+        ]
+        .map(str::to_owned),
+    );
     Ok(args)
 }
 
@@ -113,24 +132,122 @@ pub(crate) fn login_file((user, password): (&str, &Secret), (host, port): (&str,
     )
 }
 
-/// Reports how far the server that reads the dump has come; ends only when it has stalled.
-pub(crate) async fn watch(host: &dyn Host, reader: &Target, kind: EngineKind, whole: u64) -> EngineError {
-    let (mut last, mut moved) = (0, Instant::now());
-    while moved.elapsed() < STALLED {
-        sleep(LOOK_AGAIN).await;
-        let call = Call::new(DOING, ASKS);
-        let asked = async {
-            let mut session = reader.connect(&call).await?;
-            size(&mut session, &call, kind).await
+/// Connects to the new server once the job has run [`READY`].
+pub(crate) async fn connect_when_ready(reader: &Target) -> Result<Sink<'static>, EngineError> {
+    let until = Instant::now() + STARTS;
+    loop {
+        let attempt = async {
+            let mut sink = Sink::connect(reader, None).await?;
+            sink.run("DROP DATABASE regent_ready").await.map(|()| sink)
         };
-        // It may be busy, or not be there yet.
-        let Ok(bytes) = asked.await else { continue };
-        if bytes != last {
-            (last, moved) = (bytes, Instant::now());
+        match attempt.await {
+            Err(_) if Instant::now() < until => sleep(LOOK_AGAIN).await,
+            result => return result,
         }
-        host.progress(share(bytes, whole).min(0.98), &format!("{} of about {} MiB copied", bytes >> 20, whole >> 20));
     }
-    EngineError::new(DOING, Fault::Timeout, format!("nothing came for {} s", STALLED.as_secs()))
+}
+
+/// Copies and compares the rows of the system tables, and all databases but `left_out`, an SQL list.
+pub(crate) async fn copy_server(source: &mut Source, sink: &mut Sink<'_>, left_out: &str) -> Result<(), EngineError> {
+    let databases = format!("SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {left_out}");
+    // Sequences first, because a table may use one of another database.
+    let tables = format!(
+        "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name FROM information_schema.TABLES WHERE TABLE_TYPE NOT LIKE '%VIEW' \
+         AND (TABLE_SCHEMA NOT IN {left_out} OR TABLE_SCHEMA = 'mysql' AND TABLE_NAME NOT REGEXP '{STAY_BEHIND}') \
+         ORDER BY TABLE_SCHEMA <> 'mysql', TABLE_TYPE <> 'SEQUENCE', 1, 2"
+    );
+    let tables = source.catalog.rows(&step(), &tables).await?;
+    let mut programs = Program::read_all(&mut source.catalog, "mysql").await?;
+    // The job brings the others. A trigger must not fire while rows are copied.
+    programs.retain(|program| program.kind == ProgramKind::Trigger);
+    for database in names(&mut source.catalog, &databases).await? {
+        let options = source.database_options(&database).await?;
+        sink.run(&format!("CREATE DATABASE IF NOT EXISTS {}{options}", identifier(&database))).await?;
+        programs.extend(Program::read_all(&mut source.catalog, &database).await?);
+    }
+    if programs.iter().any(|program| program.kind == ProgramKind::View) {
+        create_definers(source, sink, left_out).await?;
+    }
+    let mut rows = 0;
+    for listed in &tables {
+        let table = Table::read(&mut source.catalog, listed.text("db"), listed.text("name")).await?;
+        sink.enter(&table.database).await?;
+        rows += if table.database == "mysql" {
+            sink.run(&format!("DELETE FROM {}", identifier(&table.name))).await?;
+            source.copy_rows(&table, sink).await?
+        } else {
+            source.copy_table(&table, sink).await?
+        };
+    }
+    if let Some((program, reason)) = Program::create_all(programs, sink).await?.pop() {
+        return Err(reason.about(program));
+    }
+    tracing::info!(tables = tables.len(), rows, "The copy equals the source server");
+    Ok(())
+}
+
+/// `CREATE VIEW` checks the definers of what the view reads, and the server has not loaded the copied accounts yet.
+/// These locked stand-ins last only in its memory, because the source's rows replace theirs.
+async fn create_definers(source: &mut Source, sink: &mut Sink<'_>, left_out: &str) -> Result<(), EngineError> {
+    let definers = format!(
+        "SELECT DEFINER FROM information_schema.VIEWS WHERE TABLE_SCHEMA NOT IN {left_out} \
+         UNION SELECT DEFINER FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA NOT IN {left_out}"
+    );
+    for definer in names(&mut source.catalog, &definers).await? {
+        let (kind, account, options) = match definer.rsplit_once('@').unwrap_or((&definer, "")) {
+            (role, "") => ("ROLE", literal(role), ""),
+            // The password only satisfies a validation plugin.
+            (user, host) => {
+                ("USER", format!("{}@{}", literal(user), literal(host)), "IDENTIFIED BY 'q7!Zx-4Rw#9Kd+2Vm' ACCOUNT LOCK")
+            }
+        };
+        if sink.session.run(&step(), &format!("SHOW GRANTS FOR {account}")).await.is_err() {
+            sink.run(&format!("CREATE {kind} {account} {options}; GRANT SELECT, EXECUTE, SHOW VIEW ON *.* TO {account}")).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Runs `job`, whose server is `reader`, and beside it `fill`, which shuts that server down. `bytes` is the size of the source.
+pub(crate) async fn run<T>(
+    host: &dyn Host,
+    job: Job,
+    (reader, kind, bytes): (&Target, EngineKind, u64),
+    fill: impl Future<Output = Result<T, EngineError>>,
+) -> Result<T, EngineError> {
+    let job = async {
+        match host.ask(Ask::Run(job), LONGEST).await? {
+            Done::JobDone { code: 0, .. } => Ok(()),
+            Done::JobDone { code, tail } => {
+                Err(EngineError::new(DOING, Fault::Tool, format!("exit code {code}: {}", last_lines(&tail, 4))))
+            }
+            other => Err(EngineError::new(DOING, Fault::Tool, format!("an unexpected reply: {other:?}"))),
+        }
+    };
+    let mut job = std::pin::pin!(job.fuse());
+    let result = tokio::select! {
+    both = futures_util::future::try_join(&mut job, fill) => both.map(|((), filled)| filled),
+    never = report(host, reader, kind, bytes) => match never {},
+    };
+    if !job.is_terminated() {
+        let _cancelled = host.ask(Ask::CancelJob, ASKS).await;
+        let _ended = timeout(ASKS, job).await;
+    }
+    result.map_err(|error| EngineError { doing: DOING, ..error })
+}
+
+async fn report(host: &dyn Host, reader: &Target, kind: EngineKind, whole: u64) -> Infallible {
+    let mut last = 0;
+    loop {
+        sleep(LOOK_AGAIN * 10).await;
+        let call = Call::new(DOING, ASKS);
+        // It may be busy, or not be there yet.
+        let Ok(mut session) = reader.connect(&call).await else { continue };
+        let bytes = size(&mut session, &call, kind).await.unwrap_or(last);
+        if std::mem::replace(&mut last, bytes) != bytes {
+            host.progress(share(bytes, whole).min(0.98), &format!("{} of about {} MiB copied", bytes >> 20, whole >> 20));
+        }
+    }
 }
 
 /// 0..=1.

@@ -61,7 +61,8 @@ pub fn parts_data(given: &str) -> bool {
 }
 
 /// The member's directories outside of its data directory.
-pub(crate) fn of(config: &Config) -> Vec<Home> {
+#[must_use]
+pub fn homes(config: &Config) -> Vec<Home> {
     let home = |(setting, files): &(&str, &[&str])| {
         let dir = value(config, setting).filter(|dir| !dir.is_empty())?;
         let mut files: Vec<String> = files.iter().map(|file| (*file).to_owned()).collect();
@@ -108,7 +109,7 @@ pub(crate) async fn look(host: &dyn Host, config: &Config, doing: &'static str) 
 }
 
 async fn ask(host: &dyn Host, config: &Config, doing: &'static str, only_look: bool) -> Result<(), EngineError> {
-    let homes = of(config);
+    let homes = homes(config);
     if homes.is_empty() {
         return Ok(());
     }
@@ -145,7 +146,7 @@ mod tests {
 
     #[test]
     fn directories_are_known_in_every_spelling_and_the_last_one_counts() {
-        let homes = of(&config(&[("innodb-log-group_home_dir", "/a"), ("loose_innodb_log_group", "/b"), ("tmpdir", "/c")]));
+        let homes = homes(&config(&[("innodb-log-group_home_dir", "/a"), ("loose_innodb_log_group", "/b"), ("tmpdir", "/c")]));
         assert_eq!(homes.iter().map(|home| home.dir.to_string_lossy().into_owned()).collect::<Vec<_>>(), ["/b"]);
         let mysql = |name| leads_elsewhere(EngineKind::Mysql, name);
         assert!(mysql("innodb_undo_dir") && mysql("log-error"));
@@ -160,7 +161,7 @@ mod tests {
     #[test]
     fn the_system_tablespace_goes_by_the_names_that_it_was_given() {
         let settings = [("innodb_data_home_dir", "/a"), ("innodb_data_file_path", "one:12M;two:10M:autoextend")];
-        assert!(of(&config(&settings))[0].files.ends_with(&["one".to_owned(), "two".to_owned()]));
+        assert!(homes(&config(&settings))[0].files.ends_with(&["one".to_owned(), "two".to_owned()]));
         assert!(check(&config(&settings)).is_ok() && check(&config(&[])).is_ok());
         let refused = check(&config(&[("innodb_data_file_path", "ibdata1:12M;/b/two:10M:autoextend")]));
         assert!(refused.is_err_and(|error| error.detail.contains("innodb_data_home_dir")));

@@ -1,244 +1,149 @@
-//! One database or table of MySQL and MariaDB: out by their own dump, in by their own client ([`crate::part`]).
+//! Partial restore for MySQL and MariaDB ([`crate::part`]).
+//!
+//! ```text
+//!   temporary server ── copy, compare ──► database regent_restore ── RENAME TABLE ──► target ◄── routines, views, triggers, events
+//! ```
 
-use std::path::Path;
+mod plan;
+mod primary;
 
+use async_trait::async_trait;
 use regent_core::EngineKind;
-use regent_supervisor::protocol::{FileContent, Job, Tool};
+use tokio::sync::Mutex;
 
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::first_start::option_file;
-use crate::my_session::{Call, Session, identifier, literal};
-use crate::part::{Part, job, missing, taken};
+use crate::host::Host;
+use crate::my_copy::{self, Program, ProgramKind, Sink, Source, Storage, names, qualified, step};
+use crate::my_session::{Target, identifier, literal};
+use crate::part::{Destination, Part, Parts, Report, STAGING, Script, missing};
+use plan::Plan;
+use primary::{Created, Primary};
 
-/// Names that are told to whoever has misspelt one.
-const TOLD: usize = 20;
+const DOING: &str = "restore";
 
-/// Reads a copy into MariaDB: `read_only` does not bind the agent's own account, and a demotion does not end its sessions.
-const READER: &str = "restore_part";
-
-/// Which of the two.
-pub(crate) struct Dialect {
-    pub(crate) kind: EngineKind,
-    /// Makes a private server writable.
-    pub(crate) open: &'static str,
+pub(crate) struct PartialRestore {
+    kind: EngineKind,
+    own: Target,
+    created: Mutex<Created>,
 }
 
-// === impl Dialect ===
+fn admin(kind: EngineKind, config: &Config) -> Target {
+    let target = Target::new("127.0.0.1", config.admin_port, "regent", &config.admin_password);
+    if kind == EngineKind::Mariadb { target.without_tls() } else { target }
+}
 
-impl Dialect {
-    fn tools(&self) -> (Tool, Tool, &'static str) {
-        match self.kind {
-            EngineKind::Mariadb => (Tool::MariadbDump, Tool::MariadbClient, "mariadb.sock"),
-            _ => (Tool::MysqlDump, Tool::MysqlClient, "mysql.sock"),
-        }
+#[async_trait]
+impl Parts for PartialRestore {
+    async fn check_free(&self, part: &Part, into: &str) -> Result<(), EngineError> {
+        Primary::connect(self.kind, &self.own).await?.check_free(part, into).await
     }
 
-    /// How a tool gets in, by the socket in the run directory.
-    fn secret(&self, config: &Config, name: &str) -> FileContent {
-        let socket = config.run_dir.join(self.tools().2).display().to_string();
-        let plain = if self.kind == EngineKind::Mariadb { "skip-ssl\n" } else { "" };
-        let text = option_file(config, "client", &socket) + "default-character-set=utf8mb4\n" + plain;
-        FileContent { path: config.run_dir.join(name), text }
-    }
-
-    /// See [`crate::Parts::take_out`].
-    pub(crate) async fn take_out(
-        &self,
-        sql: &mut Session,
-        call: &Call,
-        config: &Config,
-        (part, into, to): (&Part, &str, &Path),
-    ) -> Result<Job, EngineError> {
-        let there = match &part.table {
-            Some(_) => format!(
-                "SELECT TABLE_NAME AS name FROM information_schema.TABLES WHERE TABLE_SCHEMA = {}",
-                literal(&part.database)
-            ),
-            None => "SELECT SCHEMA_NAME AS name FROM information_schema.SCHEMATA".to_owned(),
-        };
-        let there: Vec<String> = sql.rows(call, &there).await?.iter().map(|row| row.text("name").to_owned()).collect();
-        if !there.contains(part.table.as_ref().unwrap_or(&part.database)) {
-            return Err(missing(call.doing, part, &there[..there.len().min(TOLD)]));
+    async fn find(&self, part: &Part) -> Result<u64, EngineError> {
+        let mut session = self.own.connect(&step()).await?;
+        session.run(&step(), "SET GLOBAL read_only = OFF, GLOBAL max_allowed_packet = 1073741824").await?;
+        let databases = names(&mut session, "SHOW DATABASES").await?;
+        if !databases.contains(&part.database) {
+            return Err(missing(DOING, &Part { table: None, ..part.clone() }, &databases));
         }
-        let secret = self.secret(config, "part-out.cnf");
-        let mut args = vec![format!("--defaults-file={}", secret.path.display())];
-        args.extend(
-            ["--single-transaction", "--quick", "--hex-blob", "--no-tablespaces", "--skip-add-locks", "--routines"]
-                .map(str::to_owned),
-        );
-        if self.kind == EngineKind::Mysql {
-            args.push("--set-gtid-purged=OFF".to_owned());
-        }
-        if part.table.is_some() {
-            // Somebody may have made one meanwhile.
-            args.push("--skip-add-drop-table".to_owned());
-        }
-        match &part.table {
-            // All of it where it was: with its events.
-            None if into == part.database => args.push("--events".to_owned()),
-            None => {}
-            Some(_) if into == part.database => args.retain(|arg| arg != "--routines"),
-            Some(table) => {
-                args.retain(|arg| arg != "--routines");
-                args.push("--skip-triggers".to_owned());
-                self.unbind(sql, call, &part.database, table).await?;
+        let mut from = format!("FROM information_schema.TABLES WHERE TABLE_SCHEMA = {}", literal(&part.database));
+        if let Some(table) = &part.table {
+            let tables = names(&mut session, &format!("SELECT TABLE_NAME {from} ORDER BY 1")).await?;
+            if !tables.contains(table) {
+                return Err(missing(DOING, part, &tables));
             }
+            from += &format!(" AND TABLE_NAME = {}", literal(table));
         }
-        args.push(part.database.clone());
-        args.extend(part.table.clone());
-        Ok(job(self.tools().0, args, Vec::new(), secret, (None, Some(to))))
+        Ok(names(&mut session, &format!("SELECT SUM(DATA_LENGTH + INDEX_LENGTH) {from}")).await?.concat().parse().unwrap_or(0))
     }
 
-    /// Without its foreign keys: in another database they lead nowhere.
-    async fn unbind(&self, sql: &mut Session, call: &Call, database: &str, table: &str) -> Result<(), EngineError> {
-        let keys = format!(
-            "SELECT CONSTRAINT_NAME AS name FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = {} AND TABLE_NAME = {}",
-            literal(database),
-            literal(table)
-        );
-        let keys: Vec<String> =
-            sql.rows(call, &keys).await?.iter().map(|row| format!("DROP FOREIGN KEY {}", identifier(row.text("name")))).collect();
-        if keys.is_empty() {
-            return Ok(());
-        }
-        let name = format!("{}.{}", identifier(database), identifier(table));
-        Ok(sql.run(call, &format!("{}; ALTER TABLE {name} {}", self.open, keys.join(", "))).await?)
-    }
-
-    /// See [`crate::Parts::put_in`].
-    pub(crate) async fn put_in(
-        &self,
-        sql: &mut Session,
-        call: &Call,
-        config: &Config,
-        (part, into, from): (&Part, &str, &Path),
-    ) -> Result<Job, EngineError> {
-        let (name, is_home) = (literal(into), into == part.database);
-        let there =
-            sql.row(call, &format!("SELECT 1 AS there FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = {name}")).await?;
-        match &part.table {
-            Some(table) if is_home => {
-                let found = format!(
-                    "SELECT 1 AS there FROM information_schema.TABLES WHERE TABLE_SCHEMA = {name} AND TABLE_NAME = {}",
-                    literal(table)
-                );
-                if sql.row(call, &found).await?.is_some() {
-                    return Err(taken(call.doing, &format!("a table {part}")));
+    async fn restore(&self, _host: &dyn Host, part: &Part, into: &str, to: Destination<'_>) -> Result<Report, EngineError> {
+        let mut source = Source::connect(&self.own.clone().silent()).await?;
+        source.begin(&step()).await?;
+        let mut plan = Plan::read(&mut source, part, into).await?;
+        match to {
+            Destination::File(script) => self.rehearse(&mut source, &mut plan, Some(script)).await?,
+            Destination::Primary(to) => {
+                let mut primary = Primary::connect(self.kind, &admin(self.kind, to.config)).await?;
+                primary.check_free(part, into).await?;
+                primary.check_dependents(&mut plan).await?;
+                match to.dry_run {
+                    true => self.rehearse(&mut source, &mut plan, None).await?,
+                    false => self.load(&mut source, &mut plan, primary, to.config).await?,
                 }
             }
-            _ if there.is_some() => return Err(taken(call.doing, &format!("a database {into}"))),
-            _ => {}
         }
-        let mut secret = self.secret(config, "part-in.cnf");
-        if self.kind == EngineKind::Mariadb {
-            secret.text = secret.text.replacen("user=regent\n", &format!("user={READER}\n"), 1);
-        }
-        let args =
-            vec![format!("--defaults-file={}", secret.path.display()), "--binary-mode".to_owned(), format!("--database={into}")];
-        Ok(job(self.tools().1, args, Vec::new(), secret, (Some(from), None)))
+        Ok(plan.report)
     }
 
-    /// See [`crate::Parts::begin`].
-    pub(crate) async fn begin(
-        &self,
-        sql: &mut Session,
-        call: &Call,
-        config: &Config,
-        (part, into): (&Part, &str),
-    ) -> Result<(), EngineError> {
-        self.see_writable(sql, call).await?;
-        // One that somebody has made meanwhile is not ours.
-        let verb =
-            if part.table.is_some() && into == part.database { "CREATE DATABASE IF NOT EXISTS" } else { "CREATE DATABASE" };
-        sql.run(call, &format!("{verb} {}", identifier(into))).await?;
-        if self.kind == EngineKind::Mariadb {
-            let (password, place) = (literal(config.admin_password.reveal()), identifier(&into.replace('_', "\\_")));
-            let account = format!(
-                "CREATE OR REPLACE USER {READER}@localhost IDENTIFIED BY {password}; GRANT ALL ON {place}.* TO {READER}@localhost; \
-                 GRANT SET USER ON *.* TO {READER}@localhost"
-            );
-            sql.run(call, &account).await?;
-        }
-        Ok(())
+    async fn clean_up(&self, primary: &Config) -> Result<(), EngineError> {
+        let created = std::mem::take(&mut *self.created.lock().await);
+        Primary::connect(self.kind, &admin(self.kind, primary)).await?.remove(&created).await
+    }
+}
+
+impl PartialRestore {
+    pub(crate) fn new(kind: EngineKind, config: &Config) -> Self {
+        Self { kind, own: admin(kind, config), created: Mutex::default() }
     }
 
-    /// The agent's account could write to a primary that was replaced: what it writes there would part that from the next one.
-    async fn see_writable(&self, sql: &mut Session, call: &Call) -> Result<(), EngineError> {
-        let row = sql.row(call, "SELECT @@GLOBAL.read_only AS read_only").await?;
-        if row.is_none_or(|row| row.flag("read_only")) {
-            return Err(call.error(Fault::ReadOnly, "this server is not the primary any more"));
-        }
-        Ok(())
-    }
-
-    /// See [`crate::Parts::size`].
-    pub(crate) async fn size(&self, sql: &mut Session, call: &Call, part: &Part) -> Result<u64, EngineError> {
-        let table = part.table.as_ref().map_or(String::new(), |table| format!(" AND TABLE_NAME = {}", literal(table)));
-        let size = format!(
-            "SELECT CAST(COALESCE(SUM(DATA_LENGTH + INDEX_LENGTH), 0) AS UNSIGNED) AS size FROM information_schema.TABLES \
-             WHERE TABLE_SCHEMA = {}{table}",
-            literal(&part.database)
-        );
-        Ok(sql.row(call, &size).await?.and_then(|row| row.number("size")).unwrap_or(0))
-    }
-
-    /// See [`crate::Parts::settle`].
-    pub(crate) async fn settle(
-        &self,
-        sql: &mut Session,
-        call: &Call,
-        (part, into): (&Part, &str),
-        is_good: bool,
-    ) -> Result<(), EngineError> {
-        self.see_writable(sql, call).await?;
-        let is_home = into == part.database;
-        if self.kind == EngineKind::Mariadb {
-            sql.run(call, &format!("DROP USER IF EXISTS {READER}@localhost")).await?;
-        }
-        match (&part.table, is_good) {
-            (_, true) if is_home => Ok(()),
-            (_, true) => self.let_people_in(sql, call, &part.database, into).await,
-            (Some(table), false) if is_home => {
-                Ok(sql.run(call, &format!("DROP TABLE IF EXISTS {}.{}", identifier(into), identifier(table))).await?)
+    /// Loads the tables into the temporary server itself, which proves that the statements give the same rows.
+    async fn rehearse(&self, source: &mut Source, plan: &mut Plan, script: Option<Script<'_>>) -> Result<(), EngineError> {
+        let mut sink = Sink::connect(&self.own.clone().silent(), script).await?;
+        sink.session.run(&step(), &plan.create_staging()).await?;
+        sink.enter(STAGING).await?;
+        for table in &plan.tables {
+            if plan.part.table.is_none() {
+                sink.record(&format!("DROP TABLE IF EXISTS {}", identifier(&table.name))).await?;
             }
-            (_, false) => Ok(sql.run(call, &format!("DROP DATABASE IF EXISTS {}", identifier(into))).await?),
+            plan.report.rows += source.copy_table(table, &mut sink).await?;
         }
-    }
-
-    /// Whoever has rights on the whole original has them on the copy.
-    async fn let_people_in(&self, sql: &mut Session, call: &Call, from: &str, to: &str) -> Result<(), EngineError> {
-        // As the server writes names in which `_` stands for itself.
-        let escaped = from.replace('_', "\\_");
-        let rights = format!(
-            "SELECT GRANTEE AS who, GROUP_CONCAT(PRIVILEGE_TYPE SEPARATOR ', ') AS what FROM information_schema.SCHEMA_PRIVILEGES \
-             WHERE TABLE_SCHEMA IN ({}, {}) GROUP BY GRANTEE",
-            literal(from),
-            literal(&escaped)
-        );
-        let place = identifier(&to.replace('_', "\\_"));
-        for row in sql.rows(call, &rights).await? {
-            let Some(who) = account(row.text("who")) else { continue };
-            sql.run(call, &format!("GRANT {} ON {place}.* TO {who}", row.text("what"))).await?;
+        for program in &plan.programs {
+            sink.record(&program.script()).await?;
         }
         Ok(())
     }
-}
 
-/// An account as the server lists it: `'o'brien'@'%'`, with nothing escaped.
-fn account(listed: &str) -> Option<String> {
-    let (user, host) = listed.strip_prefix('\'')?.strip_suffix('\'')?.rsplit_once("'@'")?;
-    Some(format!("{}@{}", literal(user), literal(host)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_of_people_stay_names() {
-        assert_eq!(account("'app'@'%'").as_deref(), Some("'app'@'%'"));
-        let obrien = account("'o'brien'@'10.0.0.%'").expect("an account");
-        assert_eq!(obrien, format!("{}@'10.0.0.%'", literal("o'brien")));
+    async fn load(&self, source: &mut Source, plan: &mut Plan, mut primary: Primary, config: &Config) -> Result<(), EngineError> {
+        let mut created = self.created.lock().await;
+        let mut sink = Sink::connect(&primary.loader(config, &plan.into).await?, None).await?;
+        sink.run(&plan.create_staging()).await?;
+        plan.bind_to_target();
+        let (existing, mut renames) = (my_copy::tables(&mut sink.session, &plan.into).await?, Vec::new());
+        for table in &plan.tables {
+            let name = qualified(&plan.into, &table.name);
+            if table.storage != Storage::Sequence {
+                sink.enter(STAGING).await?;
+                plan.report.rows += source.copy_table(table, &mut sink).await?;
+                renames.push(format!("{} TO {name}", qualified(STAGING, &table.name)));
+            } else if !existing.contains(&table.name) {
+                // A column default does not follow a renamed sequence.
+                created.enter_target(&mut sink, plan).await?;
+                sink.run(&table.create.to_string()).await?;
+                created.tables.push(name);
+                source.copy_rows(table, &mut sink).await?;
+            }
+        }
+        created.enter_target(&mut sink, plan).await?;
+        if !renames.is_empty() {
+            sink.run(&format!("RENAME TABLE {}", renames.join(", "))).await?;
+        }
+        // Clients may write to the tables from here on, so nothing drops them any more.
+        let is_new = std::mem::take(&mut *created).database.is_some();
+        let finished = async {
+            create_programs(plan, &mut sink).await?;
+            if is_new && plan.is_copy() { primary.copy_grants(&plan.part.database, &plan.into).await } else { Ok(()) }
+        };
+        finished.await.map_err(|error| error.about("the tables are restored and verified, but a later step failed"))
     }
+}
+
+async fn create_programs(plan: &mut Plan, sink: &mut Sink<'_>) -> Result<(), EngineError> {
+    let mut failed = Vec::new();
+    for (program, reason) in Program::create_all(std::mem::take(&mut plan.programs), sink).await? {
+        // What a view reads may be gone.
+        let is_optional = program.kind == ProgramKind::View && plan.part.table.is_none() && reason.fault != Fault::ReadOnly;
+        if is_optional { &mut plan.report.left_out } else { &mut failed }.push(reason.about(program).detail);
+    }
+    if failed.is_empty() { Ok(()) } else { Err(EngineError::new(DOING, Fault::Server, failed.join("; "))) }
 }

@@ -9,6 +9,7 @@
 //! servers refuse most control statements there. A statement that missed its deadline leaves the wire in the middle of a
 //! packet, so its connection is never used again; the *server* may go on executing it.
 
+mod cursor;
 mod fault;
 mod kept;
 mod row;
@@ -24,6 +25,7 @@ use tokio::time::Instant;
 
 use crate::error::{EngineError, Fault};
 
+pub(crate) use cursor::RawRow;
 pub(crate) use fault::SqlError;
 pub(crate) use kept::{Kept, Lease};
 pub(crate) use row::Row;

@@ -27,7 +27,6 @@ mod hash;
 mod log_place;
 mod logins;
 mod outside;
-mod part;
 mod passwords;
 mod people;
 mod primary;
@@ -92,6 +91,7 @@ pub struct Mysql {
     logs: my_kept_log::Found,
     places: my_places::Places,
     brake: my_brake::Brake,
+    parts: crate::my_part::PartialRestore,
 }
 
 // === impl Mysql ===
@@ -122,6 +122,7 @@ impl Mysql {
             logs: my_kept_log::Found::default(),
             places: my_places::Places::of(EngineKind::Mysql),
             brake: my_brake::Brake::of(EngineKind::Mysql, &config),
+            parts: crate::my_part::PartialRestore::new(EngineKind::Mysql, &config),
             config,
         })
     }
@@ -192,7 +193,7 @@ impl Engine for Mysql {
     }
 
     fn parts(&self) -> &dyn crate::Parts {
-        self
+        &self.parts
     }
 
     fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::Outside>> {

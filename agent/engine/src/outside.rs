@@ -81,14 +81,6 @@ pub trait Outside: Send + Sync {
     /// It does not answer, or not to this account.
     async fn look(&self, deadline: Duration) -> Result<Look, EngineError>;
 
-    /// Asked before a copy is made, while the member's own server still runs.
-    ///
-    /// # Errors
-    /// A copy would not be the same: with the remedy.
-    async fn check_copy(&self) -> Result<(), EngineError> {
-        Ok(())
-    }
-
     /// Makes a complete copy as [`crate::Engine::reclone`] does, where it gives members none as a primary would. Says whether it did.
     ///
     /// # Errors

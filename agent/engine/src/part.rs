@@ -1,27 +1,25 @@
-//! One database or one table, taken out of a server that was restored and put into one that runs.
+//! Partial restore: one database or table is copied from a temporary server into the primary, or into a file.
 //!
-//! ```text
-//!   private server ── take_out ─► job writes SQL ──► FIFO ──► job reads SQL ◄─ put_in ── primary
-//!                                                                   └ settle: rights; or nothing is left of it
-//! ```
-//!
-//! Who reads it in is bound by a demotion as any client is: what comes after it fails, and is said to have failed.
-//!
-//! A copy gets a name of its own: a database, or a schema of PostgreSQL's. What would bind it to the data beside it (foreign keys, triggers,
-//! events) stays out of it. Only what is gone can be put back in its old place, with all of that.
+//! The copy is loaded where no client sees it, compared with its source, and only then given its name. A demotion stops the load as
+//! it stops any client.
 
 use std::fmt;
 use std::path::Path;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use regent_core::EngineKind;
-use regent_supervisor::protocol::{FileContent, Job, Tool};
+use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
+use crate::config::Config;
 use crate::error::{EngineError, Fault};
+use crate::host::Host;
 
-/// For the tools, which work as long as there is something to do.
-const LONGEST: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The named pipe that the caller creates in the run directory of each [`Host`].
+pub const FIFO: &str = "part.fifo";
+/// The database that holds a copy until it has been compared.
+pub const STAGING: &str = "regent_restore";
+/// How many names a refusal suggests.
+const SUGGESTED: usize = 20;
 
 /// What is taken.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,65 +32,96 @@ pub struct Part {
     pub table: Option<String>,
 }
 
-/// What servers can be asked for it.
+/// Where a part is restored to.
+pub enum Destination<'a> {
+    /// SQL in a file.
+    File(Script<'a>),
+    /// The running primary.
+    Primary(Primary<'a>),
+}
+
+/// The primary on this member.
+pub struct Primary<'a> {
+    /// How it is reached.
+    pub config: &'a Config,
+    /// A supervisor for the client program that loads the copy.
+    pub loader: &'a dyn Host,
+    /// That supervisor's run directory.
+    pub loader_dir: &'a Path,
+    /// Only read the primary.
+    pub dry_run: bool,
+}
+
+/// A stream of SQL.
+pub struct Script<'a>(pub &'a mut (dyn AsyncWrite + Send + Sync + Unpin));
+
+/// What a partial restore copied.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// Number of tables.
+    pub tables: usize,
+    /// Number of rows.
+    pub rows: u64,
+    /// Objects that the part depends on, and that were restored with it.
+    pub also_restored: Vec<String>,
+    /// Live objects that the copy uses.
+    pub shared: Vec<String>,
+    /// What belongs to the part or depends on it, and was not restored.
+    pub left_out: Vec<String>,
+}
+
+/// The steps of a partial restore. `into` names a database, or the schema of a PostgreSQL table.
 #[async_trait]
 pub trait Parts: Send + Sync {
-    /// On a private server: makes `part` ready for its name `into`, and returns the job that writes it to `to`. The server is of no other
-    /// use afterwards.
+    /// On the primary: checks that the name is free. Changes nothing.
     ///
     /// # Errors
-    /// [`Fault::Refused`]: there is no such thing.
-    async fn take_out(&self, part: &Part, into: &str, to: &Path, deadline: Duration) -> Result<Job, EngineError>;
+    /// [`Fault::Refused`]: it is taken.
+    async fn check_free(&self, part: &Part, into: &str) -> Result<(), EngineError>;
 
-    /// On that server: what the part takes there, bytes.
+    /// On the temporary server: makes it writable, and returns the size of the part in bytes.
     ///
     /// # Errors
-    /// It cannot be read.
-    async fn size(&self, part: &Part, deadline: Duration) -> Result<u64, EngineError>;
+    /// [`Fault::Refused`]: the part did not exist at the recovery target.
+    async fn find(&self, part: &Part) -> Result<u64, EngineError>;
 
-    /// On a primary: the job that fills the place `into` with what comes from `from`. Changes nothing.
+    /// On the temporary server: copies the part, and compares the copy. The server is of no other use afterwards.
     ///
     /// # Errors
-    /// [`Fault::Refused`]: there is something of that name.
-    async fn put_in(&self, part: &Part, into: &str, from: &Path, deadline: Duration) -> Result<Job, EngineError>;
+    /// An object cannot be copied, or its copy differs. The error names it.
+    async fn restore(&self, host: &dyn Host, part: &Part, into: &str, to: Destination<'_>) -> Result<Report, EngineError>;
 
-    /// Makes the place, where the job does not do it.
+    /// Removes from the primary what [`Parts::restore`] needed there, also after it failed or was cancelled.
     ///
     /// # Errors
-    /// The server did not make it.
-    async fn begin(&self, _part: &Part, _into: &str, _deadline: Duration) -> Result<(), EngineError> {
-        Ok(())
+    /// The server is unreachable, or no longer the primary.
+    async fn clean_up(&self, primary: &Config) -> Result<(), EngineError>;
+}
+
+impl Script<'_> {
+    pub(crate) async fn write(&mut self, sql: impl AsRef<[u8]> + Send) -> Result<(), EngineError> {
+        self.0.write_all(sql.as_ref()).await.map_err(|error| EngineError::new("write the SQL", Fault::Tool, error.to_string()))
     }
-
-    /// After that job: gives the copy the rights that people have on the original, or removes what a failed one has left.
-    ///
-    /// # Errors
-    /// Something stays; it is named.
-    async fn settle(&self, part: &Part, into: &str, is_good: bool, deadline: Duration) -> Result<(), EngineError>;
 }
 
 // === impl Part ===
 
 impl Part {
-    /// `shop`, `shop.orders`; PostgreSQL also `shop.sales.orders`, and `public` where no schema is said.
+    /// `shop`, `shop.orders`; PostgreSQL also `shop.sales.orders`, and `public` where no schema is said. Names may be SQL-quoted.
     ///
     /// # Errors
     /// What is wrong with it, with an example.
     pub fn read(engine: EngineKind, text: &str) -> Result<Self, String> {
-        let names: Vec<&str> = text.split('.').collect();
-        let good = names.iter().all(|name| !name.is_empty() && !name.starts_with('-') && !name.contains(['\0', '\n', '"', '`']));
+        let invalid = || format!("'{text}' names no database and no table: say, for example, shop or shop.orders");
+        let names = split_names(text).ok_or_else(invalid)?;
         let (database, schema, table) = match (engine, names.as_slice()) {
             (_, [database]) => (database, "", None),
             (EngineKind::Postgres, [database, table]) => (database, "public", Some(table)),
-            (EngineKind::Postgres, [database, schema, table]) => (database, *schema, Some(table)),
+            (EngineKind::Postgres, [database, schema, table]) => (database, schema.as_str(), Some(table)),
             (_, [database, table]) => (database, "", Some(table)),
-            _ => return Err(format!("'{text}' names no database and no table: say, for example, shop or shop.orders")),
+            _ => return Err(invalid()),
         };
-        if !good {
-            return Err(format!("'{text}' names no database and no table: say, for example, shop or shop.orders"));
-        }
-        let table = table.map(|table| (*table).to_owned());
-        Ok(Self { database: (*database).to_owned(), schema: schema.to_owned(), table })
+        Ok(Self { database: database.clone(), schema: schema.to_owned(), table: table.cloned() })
     }
 
     /// Where it was: a database, or the schema of a table of PostgreSQL's.
@@ -115,17 +144,26 @@ impl fmt::Display for Part {
     }
 }
 
-/// A job that writes to `to`, or reads from `from`.
-pub(crate) fn job(
-    tool: Tool,
-    args: Vec<String>,
-    env: Vec<(String, String)>,
-    secret: FileContent,
-    (from, to): (Option<&Path>, Option<&Path>),
-) -> Job {
-    let timeout_ms = u64::try_from(LONGEST.as_millis()).unwrap_or(u64::MAX);
-    let (stdin, stdout) = (from.map(Path::to_owned), to.map(Path::to_owned));
-    Job::Tool { tool, args, env, secrets: vec![secret], stdout, stdin, timeout_ms }
+/// Splits a qualified name. A part in double quotes or backticks may hold any character, with its quote doubled.
+#[must_use]
+pub fn split_names(text: &str) -> Option<Vec<String>> {
+    let (mut chars, mut names) = (text.chars().peekable(), Vec::new());
+    loop {
+        let mut name = String::new();
+        if let Some(quote) = chars.next_if(|c| matches!(c, '"' | '`')) {
+            while let Some(c) = Some(chars.next()?).filter(|c| *c != quote || chars.next_if_eq(&quote).is_some()) {
+                name.push(c);
+            }
+        } else if chars.peek() != Some(&'-') {
+            name.extend(std::iter::from_fn(|| chars.next_if(|c| !matches!(c, '.' | '"' | '`'))));
+        }
+        names.push(Some(name).filter(|name| !name.is_empty() && !name.contains(['\0', '\n']))?);
+        match chars.next() {
+            Some('.') => {}
+            Some(_) => return None,
+            None => return Some(names),
+        }
+    }
 }
 
 pub(crate) fn missing(doing: &'static str, part: &Part, there: &[String]) -> EngineError {
@@ -133,7 +171,8 @@ pub(crate) fn missing(doing: &'static str, part: &Part, there: &[String]) -> Eng
         Some(_) => ("table", "; its database had"),
         None => ("database", "; there were"),
     };
-    let listed = if there.is_empty() { String::new() } else { format!("{place}: {}", there.join(", ")) };
+    let listed =
+        if there.is_empty() { String::new() } else { format!("{place}: {}", there[..there.len().min(SUGGESTED)].join(", ")) };
     EngineError::new(doing, Fault::Refused, format!("there was no {what} {part} at that instant{listed}"))
 }
 
@@ -152,7 +191,8 @@ mod tests {
         assert_eq!(read(EngineKind::Mysql, "shop.orders"), both("shop.orders", "shop_restored"));
         assert_eq!(read(EngineKind::Postgres, "shop.orders"), both("shop.public.orders", "public_restored"));
         assert_eq!(read(EngineKind::Postgres, "shop"), both("shop", "shop_restored"));
-        for wrong in ["", "a.b.c", ".orders", "--all.x"] {
+        assert_eq!(split_names(r#"Shop."a.""b".`c``d`"#).expect("names"), ["Shop", "a.\"b", "c`d"]);
+        for wrong in ["", "a.\"b", "`a`b", "a.b.c", ".orders", "--all.x"] {
             assert!(read(EngineKind::Mariadb, wrong).is_err_and(|why| why.contains("shop.orders")), "{wrong}");
         }
     }

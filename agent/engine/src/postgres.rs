@@ -24,6 +24,7 @@ mod alone;
 mod archiving;
 mod changes;
 mod clients;
+mod compare;
 mod contents;
 mod copy_slot;
 mod copy_watch;
@@ -56,6 +57,7 @@ mod settings;
 mod spaces;
 mod status;
 mod streams;
+mod subscriptions;
 mod successor;
 mod tls;
 mod wal;
@@ -86,7 +88,7 @@ pub use clients::Admission;
 pub(crate) use examine::examine;
 pub use initdb::InitdbArgs;
 use inquiry::Verdict;
-pub use logical::{Logical, Survey};
+pub use logical::{Compared, Logical, Survey};
 use session::{Call, Kept, Lease, Target};
 /// The local PostgreSQL server.
 pub struct Postgres {
@@ -242,6 +244,7 @@ impl Engine for Postgres {
         let mut start = settings::standby(&self.config, memory.major);
         settings::raise(&mut start, &memory.least);
         if std::mem::take(&mut memory.misread) {
+            tracing::error!("the server cannot read its settings file: it is started without");
             settings::leave_out_users(&mut start);
         }
         drop(memory);
@@ -255,7 +258,6 @@ impl Engine for Postgres {
 
     fn heed(&self, last_words: &str) {
         if settings::misread(last_words) {
-            tracing::error!("the server cannot read its settings file: it is started without");
             self.memory().misread = true;
         }
         self.memory().changes.heed(last_words);

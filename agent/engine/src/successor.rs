@@ -19,6 +19,8 @@ pub struct Lineage {
     pub superuser: String,
     /// Arguments of `initdb`.
     pub initdb: Vec<String>,
+    /// Statements that restore what `pg_upgrade` drops, each with its database.
+    pub carried: Vec<(String, String)>,
 }
 
 /// The old version: data that nobody needs any more as they are, and its programs.
@@ -58,5 +60,5 @@ pub trait Successor: Send + Sync {
     ///
     /// # Errors
     /// Any of it failed.
-    async fn look_around(&self, deadline: Duration) -> Result<(), EngineError>;
+    async fn look_around(&self, lineage: &Lineage, deadline: Duration) -> Result<(), EngineError>;
 }

@@ -8,7 +8,6 @@
 //! Nothing of the user's is run: a view, a generated column or a cast could be a function, and ours are the rights of an administrator.
 
 mod family;
-mod literals;
 mod mariadb;
 mod mysql;
 
@@ -59,6 +58,11 @@ pub trait Contents: Send + Sync {
     /// # Errors
     /// [`crate::Fault::Timeout`]: commits wait still.
     async fn settle(&self, deadline: Duration) -> Result<(), EngineError>;
+
+    /// See [`Look::digest_version`].
+    fn digest_version(&self) -> u8 {
+        0
+    }
 
     /// Ends the kept connection if it stands idle: a server that shuts down waits for it.
     fn disconnect(&self);

@@ -1,5 +1,6 @@
 //! The programs that the member's server runs, against the server whose data they get: another series would change them for good.
 
+use std::path::Path;
 use std::process::Command;
 
 use regent_core::EngineKind;
@@ -28,20 +29,19 @@ pub(crate) fn compare(config: &Config, old: &Heritage, gets: Gets) -> Vec<Findin
         )];
     };
     let program = &supervisor.command[0];
-    let mut command = match &supervisor.root {
-        Some(root) => {
-            let mut command = Command::new("chroot");
-            command.arg(root).arg(program);
-            command
-        }
-        None => Command::new(program),
-    };
-    let said = match command.arg("--version").output() {
-        Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
-        Ok(output) => return vec![missing(program, String::from_utf8_lossy(&output.stderr).trim())],
-        Err(error) => return vec![missing(program, &error.to_string())],
-    };
-    judge(config.engine, program, &said, old, gets)
+    match ask_version(supervisor.root.as_deref(), program) {
+        Ok(said) => judge(config.engine, program, &said, old, gets),
+        Err(why) => vec![missing(program, &why)],
+    }
+}
+
+/// What `program --version` prints, or why it failed.
+pub(crate) fn ask_version(root: Option<&Path>, program: &str) -> Result<String, String> {
+    let mut command = Command::new(if root.is_some() { "chroot" } else { program });
+    command.args(root.iter().flat_map(|root| [root.as_os_str(), program.as_ref()]));
+    let output = command.arg("--version").output().map_err(|error| error.to_string())?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
 fn missing(program: &str, why: &str) -> Finding {

@@ -27,10 +27,24 @@ pub(super) struct Doors {
 const SECRETS: [&str; 2] = ["ldapbindpasswd", "radiussecrets"];
 const IN_A_SECRET: &str =
     "put yours into a Secret, under the key pg_hba.conf, and name it by the annotation regent.dev/client-rules-secret";
+const BY_PASSWORD: &str = "host all all all md5";
 const HEAD: &str = "# Written by `regent adopt`: the old server's rules for clients. The same on all members.\n";
 
 /// What becomes of `old`: rules that say more than that people have passwords.
 pub(super) fn take(config: &Config, database: &Database, old: Option<&ClientRules>, is_pod: bool) -> (Doors, Vec<Finding>) {
+    let (mut doors, findings) = inherited(config, database, old, is_pod);
+    // A member lets no client in while a file that the settings name is missing.
+    let defaults =
+        [(&database.client_rules_file, &mut doors.rules, BY_PASSWORD), (&database.client_maps_file, &mut doors.maps, "")];
+    for (file, text, default) in defaults {
+        if !is_pod && file.as_ref().is_some_and(|file| !file.exists()) {
+            text.get_or_insert_with(|| format!("{HEAD}{default}\n"));
+        }
+    }
+    (doors, findings)
+}
+
+fn inherited(config: &Config, database: &Database, old: Option<&ClientRules>, is_pod: bool) -> (Doors, Vec<Finding>) {
     let (mut doors, mut findings) = (Doors::default(), Vec::new());
     let Some(old) = old else { return (doors, findings) };
     let Some(file) = &database.client_rules_file else {

@@ -118,7 +118,7 @@ fn too_late(record: &Record, only_primary: bool) -> Option<String> {
 }
 
 async fn give_back(config: &Config, me: MemberId, journal: &Journal) -> anyhow::Result<()> {
-    let server = Private::open(config, me, &journal.to, "undo").await?;
+    let server = Private::open(config, me, &journal.to, "undo").await?.on_original_data();
     server.engine().give_back(server.host(), &journal.old).await?;
     Ok(server.close().await?)
 }

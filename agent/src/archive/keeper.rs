@@ -13,6 +13,7 @@ use jiff::Timestamp;
 use regent_archive::layout::cluster_and_life;
 use regent_archive::retention::Expired;
 use regent_archive::{BaseId, Error, Keep, Life, Place, Schedule, Store};
+use regent_core::backup::Drill;
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep};
@@ -41,6 +42,7 @@ pub(super) struct News {
     pub(super) seen: Option<(Instant, Arc<Seen>)>,
     /// What is wrong with the store; empty: nothing.
     pub(super) trouble: String,
+    pub(super) drill: Option<Drill>,
 }
 
 /// Whose backups are kept, and how long.
@@ -144,6 +146,8 @@ impl Kept {
         let at = Instant::now();
         let place = Place::open(&self.store, &self.cluster, &self.founding);
         let names = place.base_names().await?;
+        let drill = place.last_drill().await?;
+        tell.send_if_modified(|news| std::mem::replace(&mut news.drill, drill.clone()) != drill);
         if let Some(known) = known.as_ref().filter(|known| known.names == names && known.at.elapsed() < READ)
             && !has_finished(&place, &known.unfinished).await
         {

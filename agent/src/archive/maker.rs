@@ -7,13 +7,15 @@ use std::thread;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use regent_archive::{Agent, Schedule};
+use regent_archive::{Agent, Schedule, Store};
 use regent_core::MemberId;
 use regent_core::backup::{BackupStatus, maker};
 use regent_core::view::ClusterView;
 use tokio::time::Instant;
 
 use super::asked;
+use super::drill_schedule::DrillSchedule;
+use super::drills::Drills;
 use super::heart::Pulse;
 use super::pace::Pace;
 use super::status::Status;
@@ -37,6 +39,7 @@ pub(super) struct Maker {
     /// With the instant at which it was begun.
     running: Option<(Child, Pulse, Timestamp)>,
     pace: Pace,
+    pub(super) drills: Drills,
     /// What runs before this process have left is removed.
     clears: thread::JoinHandle<()>,
 }
@@ -44,7 +47,8 @@ pub(super) struct Maker {
 // === impl Maker ===
 
 impl Maker {
-    pub(super) fn new(source: &Source, backup: &Backup, config: &Config) -> Self {
+    pub(super) fn new(source: &Source, backup: &Backup, config: &Config, store: &Store) -> Self {
+        let drills = DrillSchedule::of(backup, &config.cluster).filter(|_| store.can_restore());
         let all = config.clone();
         Self {
             clears: thread::spawn(move || restore::clear_leftovers(&all)),
@@ -55,12 +59,16 @@ impl Maker {
             looked: None,
             running: None,
             pace: Pace::default(),
+            drills: Drills::new(drills, source.words(), config.exchange().to_owned()),
         }
     }
 
     /// A backup is being made, or a restore is under way; or an earlier one is still being removed.
     pub(super) fn is_busy(&self) -> bool {
-        !self.clears.is_finished() || self.running.is_some() || self.wanted.parent().is_some_and(super::restores::is_under_way)
+        !self.clears.is_finished()
+            || self.running.is_some()
+            || self.drills.is_running()
+            || self.wanted.parent().is_some_and(super::restores::is_under_way)
     }
 
     /// A restore has replaced the data.
@@ -71,6 +79,10 @@ impl Maker {
     /// Starts one when it is due, and takes note of its end.
     pub(super) async fn tend(&mut self, view: &ClusterView, me: Option<MemberId>, status: &mut Status) {
         self.end_of_run(status);
+        // What an operator asks for goes first.
+        if self.wanted.exists() || super::restores::is_under_way(&self.directory) {
+            self.drills.cancel();
+        }
         if self.running.is_some() || self.looked.is_some_and(|at| at.elapsed() < LOOK) {
             return;
         }
@@ -81,9 +93,11 @@ impl Maker {
         }
         let asked = self.wanted.exists();
         let is_mine = me.is_some() && maker(view) == me && !self.pace.rests(Timestamp::now());
-        let begins = asked || (is_mine && self.is_due(view).await);
-        if !begins {
-            return;
+        if !asked {
+            let Some(told) = (if is_mine { told_by_primary(view).await } else { None }) else { return };
+            if !self.pace.is_due(&told, self.schedule.as_ref(), Timestamp::now()) {
+                return self.drills.start_if_due(&told);
+            }
         }
         let _taken = std::fs::remove_file(&self.wanted);
         let _of_a_run_by_hand = asked::take_failure(&self.directory);
@@ -97,16 +111,6 @@ impl Maker {
             }
             Err(error) => status.base_ended(Timestamp::now(), Some(format!("cannot start `regent backup`: {error}"))),
         }
-    }
-
-    /// What the primary's process knows decides: it looks at the store.
-    async fn is_due(&mut self, view: &ClusterView) -> bool {
-        let primary = view.members.iter().find(|member| Some(member.id) == view.primary);
-        let told: Option<BackupStatus> = match primary.map(|primary| Agent::at(&primary.api_address)) {
-            Some(Ok(agent)) => agent.backups().await.ok(),
-            _ => None,
-        };
-        told.is_some_and(|told| self.pace.is_due(&told, self.schedule.as_ref(), Timestamp::now()))
     }
 
     fn end_of_run(&mut self, status: &mut Status) {
@@ -139,6 +143,12 @@ impl Maker {
             let _ended = child.wait();
         }
     }
+}
+
+/// What the primary's process knows decides: it looks at the store.
+async fn told_by_primary(view: &ClusterView) -> Option<BackupStatus> {
+    let primary = view.members.iter().find(|member| Some(member.id) == view.primary)?;
+    Agent::at(&primary.api_address).ok()?.backups().await.ok()
 }
 
 /// Asks a child to end.

@@ -42,7 +42,7 @@ impl Seen {
     /// Adds the data that the cluster has, after all others.
     pub(super) fn complete(&mut self, own: &Catalogue, kept: &Kept, now: Timestamp) {
         self.take(own, "");
-        self.own = spans(own);
+        self.own = without_pending_gaps(spans(own), own.line().last().map(|last| ms(last.complete)));
         self.follows = match (own.newest(), own.line().last()) {
             (Some(newest), Some(last)) => newest >= last.complete,
             (Some(_), None) => true,
@@ -73,6 +73,18 @@ impl Seen {
         let log: u64 = catalogue.line().iter().map(|piece| piece.stored).sum();
         self.stored_bytes += log + catalogue.bases().iter().map(|base| base.manifest.stored).sum::<u64>();
     }
+}
+
+/// A base backup can be newer than the end of the archived log. The time between them is not lost: the next upload covers it.
+fn without_pending_gaps(mut spans: Vec<(u64, u64)>, log_end: Option<u64>) -> Vec<(u64, u64)> {
+    spans.dedup_by(|(_, to), (_, before)| {
+        let is_pending = log_end.is_some_and(|end| *before >= end);
+        if is_pending {
+            *before = *to;
+        }
+        is_pending
+    });
+    spans
 }
 
 /// Those that end after `begin`.
@@ -163,5 +175,10 @@ mod tests {
     #[test]
     fn between_the_bases_of_older_months_there_are_no_gaps() {
         assert_eq!([0, 500].map(|begin| gaps(&[(100, 100), (200, 200), (400, 600), (700, 900)], begin)), [3, 1]);
+    }
+
+    #[test]
+    fn a_base_made_in_a_quiet_moment_is_no_gap() {
+        assert_eq!(without_pending_gaps(vec![(1, 3), (5, 10), (14, 14)], Some(10)), [(1, 3), (5, 14)]);
     }
 }

@@ -160,8 +160,8 @@ impl Status {
 
     /// Takes what was found out about the store.
     pub(super) fn look(&mut self, news: News) {
-        let News { seen, trouble } = news;
-        self.store.trouble = trouble;
+        let News { seen, trouble, drill } = news;
+        (self.store.trouble, self.now.drill) = (trouble, drill);
         // The same may be told again, and the log has grown since.
         if let Some((begun, seen)) = seen.filter(|(begun, _)| self.store.read != Some(*begun)) {
             let now = &mut self.now;
@@ -212,7 +212,16 @@ impl Status {
         let untried = self.store.untried.as_ref().filter(|(_, since)| since.elapsed() >= TRIED);
         self.failed.take_if(|(_, begun)| has_base_since(&self.now, *begun));
         let failed = self.failed.as_ref().map_or("", |(why, _)| why.as_str());
-        let all = [self.log_error.as_str(), failed, store, untried.map_or("", |(words, _)| words.as_str())];
+        let drill = self.now.drill.as_ref().filter(|drill| !drill.error.is_empty());
+        let drill = drill
+            .map(|drill| format!("the last restore or drill failed on {}: {}", drill.member, drill.error))
+            .unwrap_or_default();
+        let gap = if self.now.needs_base && self.now.newest().is_some() {
+            "the archived log has a gap: later writes cannot be restored until the next base backup"
+        } else {
+            ""
+        };
+        let all = [self.log_error.as_str(), failed, store, &drill, gap, untried.map_or("", |(words, _)| words.as_str())];
         let said: Vec<&str> = all.into_iter().filter(|words| !words.is_empty()).collect();
         self.now.trouble = said.join("; ");
     }

@@ -23,6 +23,9 @@ pub(crate) struct Backup {
     /// When a new base is made: "02:30 Europe/Berlin", or a line of cron; else some time of the night.
     #[serde(default)]
     pub(crate) at: Option<String>,
+    /// When a restore drill runs, written like `at`, or "off". By default an hour before a base backup, at most once a day.
+    #[serde(default)]
+    pub(crate) drill_at: Option<String>,
     /// Where copies lie while they are made, if not beside the data: a folder on a volume with room for them.
     #[serde(default)]
     pub(crate) scratch: Option<PathBuf>,
@@ -56,6 +59,8 @@ impl Backup {
             return Err(format!("backup.scratch: {} is no absolute path of a folder", folder.display()));
         }
         Schedule::read(self.at.as_deref(), cluster).map_err(|error| format!("backup.at: {error}"))?;
+        Schedule::read(self.drill_at.as_deref().filter(|at| *at != "off"), cluster)
+            .map_err(|error| format!("backup.drill_at: {error}"))?;
         Ok(())
     }
 }

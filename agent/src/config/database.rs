@@ -14,6 +14,14 @@ use serde::Deserialize;
 use super::Config;
 use super::passwords::{read_given, read_secret};
 
+/// What temporary servers may do outside their own directories, for example to reach encryption keys.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct SandboxExceptions {
+    pub(crate) writable: Vec<PathBuf>,
+    pub(crate) network: bool,
+}
+
 /// The database server.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -21,6 +29,8 @@ pub(crate) struct Database {
     pub(crate) data_dir: PathBuf,
     pub(crate) run_dir: PathBuf,
     pub(crate) port: u16,
+    #[serde(default)]
+    pub(crate) sandbox: SandboxExceptions,
     #[serde(default)]
     pub(crate) admin_port: u16,
     /// Where the server listens; the agent's host if not given.

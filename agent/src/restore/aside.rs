@@ -8,6 +8,8 @@
 //! The cluster that was is over with it: a restored one is founded anew, and no member may belong to both. So all agents are stopped
 //! first, and each member lets go of the old directories.
 
+mod homes;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,6 +24,7 @@ use super::WishArgs;
 use super::scratch::beside;
 use crate::config::Config;
 use crate::private::Private;
+use homes::Homes;
 
 /// What is kept, beside each of the two.
 pub(super) const BEFORE: &str = ".before";
@@ -33,6 +36,7 @@ const ANSWERS: Duration = Duration::from_secs(2);
 pub(crate) struct Aside {
     data: PathBuf,
     directory: PathBuf,
+    homes: Homes,
 }
 
 /// `--follow`, `--done`, `--undo`.
@@ -86,7 +90,7 @@ pub(crate) async fn see_stopped(others: impl Iterator<Item = (&str, &str)>) -> a
 impl Aside {
     fn paths(config: &Config) -> anyhow::Result<Self> {
         let database = config.database.as_ref().context("a witness has no database: stop it, and empty its `directory`")?;
-        Ok(Self { data: database.data_dir.clone(), directory: config.directory.clone() })
+        Ok(Self { data: database.data_dir.clone(), directory: config.directory.clone(), homes: Homes::of(config)? })
     }
 
     /// What would be set aside.
@@ -128,7 +132,7 @@ impl Aside {
                 return Err(error);
             }
         }
-        Ok(())
+        self.homes.set_aside()
     }
 
     /// What was restored goes, and what was before comes back.
@@ -136,6 +140,7 @@ impl Aside {
         let kept = self.kept();
         ensure!(!self.gone().iter().any(|gone| gone.exists()), "--done has begun to remove what was kept: repeat --done");
         ensure!(kept.iter().any(|kept| kept.exists()), "nothing is kept of the time before a restore");
+        self.homes.put_back()?;
         for (kept, path) in kept.iter().zip([&self.data, &self.directory]) {
             if kept.exists() {
                 remove(path)?;
@@ -158,6 +163,7 @@ impl Aside {
             remove(gone)?;
             rename(kept, gone)?;
         }
+        self.homes.remove_kept()?;
         gone.iter().try_for_each(|gone| remove(gone))
     }
 }
@@ -188,7 +194,7 @@ mod tests {
     #[test]
     fn what_a_member_had_comes_back_whole_or_goes_when_somebody_says_so() {
         let dir = tempfile::tempdir().expect("a directory");
-        let aside = Aside { data: dir.path().join("data"), directory: dir.path().join("agent") };
+        let aside = Aside { data: dir.path().join("data"), directory: dir.path().join("agent"), homes: Homes::default() };
         let make = |text: &str| {
             for path in [&aside.data, &aside.directory] {
                 fs::create_dir_all(path).expect("made");

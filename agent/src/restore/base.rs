@@ -14,8 +14,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use jiff::Timestamp;
 use regent_archive::{BaseId, Manifest, Place, Told, Verified};
+use regent_core::MemberId;
 use regent_core::server_settings::plain_name;
-use regent_core::{EngineKind, MemberId};
 use regent_engine::{Donor, EngineError, Fault};
 use regent_supervisor::protocol::{Ask, Done, Job};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
@@ -96,14 +96,6 @@ pub(crate) fn modest(config: &Config) -> Config {
     if let Some(database) = &mut config.database {
         database.cache_mb = database.cache_mb.min(CACHE_MB);
         database.server_settings.retain(|name, _| !LARGE.contains(&plain_name(name).as_str()));
-        if config.engine == EngineKind::Postgres {
-            // Promoted, it would write into people's archive, take what their subscriptions are sent, and do their jobs a second time (pg_cron).
-            let quiet = [("archive_mode", "off"), ("max_logical_replication_workers", "0"), ("cron.launch_active_jobs", "off")];
-            for (name, value) in quiet {
-                database.server_settings.retain(|given, _| plain_name(given) != name);
-                database.server_settings.insert(name.to_owned(), value.to_owned());
-            }
-        }
     }
     config
 }
@@ -137,6 +129,7 @@ async fn check_and_store(
     alone.detach(SHORT).await?;
     let tables = alone.read_all(LONG).await.context("the copy cannot be read")?;
     let status = engine.status(SHORT).await?;
+    let invalid_databases = alone.invalid_databases(SHORT).await?;
     let at = held_at(config, &status.position).await?;
     server.stop().await?;
     let manifest = Manifest {
@@ -150,6 +143,8 @@ async fn check_and_store(
         parts: 0,
         encrypted: false,
         member: config.member.name.clone(),
+        settings: Some(super::settings::recorded(config)),
+        invalid_databases,
         checked: vec!["started".to_owned(), format!("{tables} tables read"), "stopped".to_owned()],
     };
     let base = name.get_or_init(BaseId::unused);
@@ -190,7 +185,7 @@ struct Gift {
 }
 
 /// A pipe that two supervisors' jobs see, each in its own run directory.
-pub(super) fn pipe_between(one: &Path, other: &Path) -> anyhow::Result<()> {
+fn pipe_between(one: &Path, other: &Path) -> anyhow::Result<()> {
     make_pipe(one)?;
     std::fs::hard_link(one, other).context("cannot make a pipe")
 }
@@ -202,7 +197,7 @@ pub(super) fn make_pipe(path: &Path) -> anyhow::Result<()> {
 }
 
 /// Tools that a private supervisor runs look for the member's own server in their run directory.
-pub(super) fn show_sockets(own: &Path, private: &Path) -> anyhow::Result<()> {
+fn show_sockets(own: &Path, private: &Path) -> anyhow::Result<()> {
     for socket in ["mariadb.sock", "mysql.sock"].into_iter().filter(|socket| own.join(socket).exists()) {
         symlink(own.join(socket), private.join(socket)).context("cannot show the server's socket")?;
     }

@@ -6,6 +6,10 @@ use anyhow::{anyhow, bail};
 use regent_archive::catalogue::{Base, Span, Twice};
 use regent_archive::restore::estimate;
 use regent_archive::{Answer, Founding, Place, Plan, Store, Whose, Wish, lives};
+use regent_core::backup::Drill;
+
+use super::settings;
+use crate::config::Config;
 
 /// Of other histories so many are named.
 const NAMED: usize = 5;
@@ -66,6 +70,26 @@ impl Choice {
         let place = Place::open(store, cluster, &founding.id);
         place.see_key(&plan).await?;
         Ok(Self { place, plan, base, above: 0, founding, twice, warnings })
+    }
+
+    /// Refuses a backup that this member's server cannot open, and notes what differs.
+    pub(super) fn check_settings(&mut self, config: &Config) -> anyhow::Result<()> {
+        if let Some(needed) = &self.base.manifest.settings {
+            self.warnings.extend(settings::compare(needed, &settings::recorded(config))?);
+        }
+        Ok(())
+    }
+
+    /// For a dry run: fails if the last restore of this base backup failed with no more log than this one needs.
+    pub(super) async fn check_last_failure(&self) -> anyhow::Result<()> {
+        let applies =
+            |last: &Drill| !last.error.is_empty() && last.base == self.base.id.to_string() && last.log_bytes <= self.log();
+        match self.place.last_drill().await?.filter(applies) {
+            Some(Drill { member, error, .. }) => {
+                bail!("the last restore of this backup failed on {member}: {error}; `regent restore --drill` tries it again")
+            }
+            None => Ok(()),
+        }
     }
 
     /// Bytes of the log that is applied.

@@ -17,7 +17,7 @@ use super::base::modest;
 use super::choice::Choice;
 use super::room::Room;
 use super::scratch::{beside, clear, sweep};
-use super::target::{Target, see_room};
+use super::target::{Target, check_program, see_room};
 use crate::config::Config;
 use crate::private::Private;
 
@@ -56,6 +56,11 @@ pub(super) async fn make(config: &Config, me: MemberId, choice: &mut Choice, mad
     let room = Room::of(&ready, &[data])?;
     if dry_run {
         see_room(&room, choice)?;
+        check_program(config, &choice.base.manifest.server_version)?;
+        // `regentctl restore` begins with a dry run, and an earlier failure must not forbid another attempt.
+        if let Err(failure) = choice.check_last_failure().await {
+            println!("  WARNING  {failure:#}");
+        }
         println!("Nothing was changed: this was a dry run.");
         return Ok(());
     }
@@ -65,7 +70,7 @@ pub(super) async fn make(config: &Config, me: MemberId, choice: &mut Choice, mad
     let config = &modest(config);
     forget(config, me).await?;
     see_room(&room, choice)?;
-    let held = Target::scratch(&ready, room).restore(config, me, choice, made).await?;
+    let held = Target::scratch(&ready, room).restore(config, me, choice, made).await?.report();
     sweep(&ready, data);
     println!("Ready, and checked by its position: it holds {held}.");
     Ok(())

@@ -6,9 +6,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use regent_archive::replay as log_files;
 use regent_archive::restore::judge;
 use regent_archive::{Log, Progress};
 use regent_core::{EngineKind, Position};
+use regent_engine::alone::Handover;
 use regent_engine::{Alone, EngineError, Fault, Renewal, Secret};
 use tokio::time::{Instant, sleep};
 
@@ -40,6 +42,21 @@ pub(super) enum Interrupted {
     GoesOn,
 }
 
+/// The outcome of a restore.
+pub(super) struct Restored {
+    pub(super) held: Position,
+    /// What the operator must know about the data.
+    pub(super) notes: Vec<String>,
+}
+
+impl Restored {
+    /// Prints the notes, and returns the position.
+    pub(super) fn report(self) -> Position {
+        self.notes.iter().for_each(|note| println!("Note: {note}."));
+        self.held
+    }
+}
+
 /// Starts the server on a base that holds `base` and beside which `log` lies, and returns when it holds all of that, is stopped, has the
 /// present passwords, and knows nothing of an older life. `above`: PostgreSQL writes on a timeline above this one.
 ///
@@ -50,10 +67,13 @@ pub(super) async fn run(
     base: &Position,
     log: &Log,
     (made, above): (&Secret, u32),
-    interrupted: Interrupted,
-) -> anyhow::Result<Position> {
+    (interrupted, handover): (Interrupted, &Handover),
+) -> anyhow::Result<Restored> {
     let reaches = &log.reaches;
     let Some(alone) = server.engine().alone() else { bail!("there is no restore of {} yet", server.engine().kind()) };
+    if log.is_coarse {
+        eprintln!("Warning: no commit times were recorded around the target. MariaDB's own timestamps decide, in whole seconds.");
+    }
     let held = if log.files.is_empty() && !matches!(reaches, Position::Postgres(_)) {
         // The base alone is what was wished for: its server only takes the passwords.
         server.start_renewed(server.engine().renew(made)).await?.position
@@ -66,8 +86,9 @@ pub(super) async fn run(
         wal.timeline = wal.timeline.max(above);
     }
     alone.finish(server.host(), &all, FINISH).await?;
+    let notes = alone.hand_over(handover, FINISH).await?;
     server.stop().await?;
-    Ok(held)
+    Ok(Restored { held, notes })
 }
 
 async fn to_the_end(
@@ -135,4 +156,16 @@ async fn watch(server: &Private, alone: &dyn Alone, (from, to): (&Position, &Pos
             () = sleep(LOOK) => {}
         }
     }
+}
+
+/// Moves the files of `log` into `data`. Returns what the log says about the handover.
+pub(super) async fn lay(log: &Log, data: &std::path::Path) -> anyhow::Result<Handover> {
+    let (data, log) = (data.to_owned(), log.clone());
+    let laid = tokio::task::spawn_blocking(move || {
+        let disabled_events = log_files::disabled_events(&log)?;
+        log_files::forget_owner(&data)?;
+        log_files::lay(&log, &data)?;
+        log_files::give(&data).map(|()| Handover { disabled_events, ..Handover::default() })
+    });
+    Ok(laid.await??)
 }

@@ -22,6 +22,8 @@ const SHORT: Duration = Duration::from_secs(60);
 pub(super) const BASE: &str = ".base";
 /// Of a backup out of which one table is taken.
 pub(super) const ONLY: &str = ".only";
+/// Of a restore drill.
+pub(super) const DRILL: &str = ".drill";
 /// What servers and copies have beside their directory.
 const BESIDE: [&str; 8] = ["", ".new", ".old", ".scratch", ".log", ".tmp", ".swap", ".unfinished"];
 /// One supervisor has it for as long as a copy is worked on.
@@ -57,7 +59,7 @@ pub(super) fn place(config: &Config, end: &str) -> anyhow::Result<(PathBuf, Room
 /// Removes what an earlier run left, of which nobody knows how far it came.
 pub(super) async fn clear(server: &Private, scratch: &Path) -> anyhow::Result<()> {
     ensure!(
-        scratch.extension().is_some_and(|end| end == "base" || end == "only" || end == "restored"),
+        scratch.extension().is_some_and(|end| end == "base" || end == "only" || end == "drill" || end == "restored"),
         "{} is no directory of a backup",
         scratch.display()
     );
@@ -95,7 +97,7 @@ pub(super) fn sweep(scratch: &Path, data: &Path) {
 /// still runs keeps its own. Blocks.
 pub(crate) fn clear_leftovers(config: &Config) {
     let Some(database) = &config.database else { return };
-    for end in [BASE, ONLY] {
+    for end in [BASE, ONLY, DRILL] {
         // The folder may have been named since.
         let own = beside(&database.data_dir, end);
         let named = place(config, end).ok().map(|(path, _)| path).filter(|path| *path != own);
@@ -122,6 +124,31 @@ fn clear_leftover(scratch: &Path) -> anyhow::Result<()> {
     all.iter().try_for_each(|path| remove_all(path).with_context(|| format!("cannot remove {}", path.display())))
 }
 
+/// The right to run one kind of work on this member. It outlasts the servers of that work, whose own locks leave gaps.
+pub(super) struct Claim {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl Claim {
+    pub(super) fn take(config: &Config, end: &str) -> anyhow::Result<Option<Self>> {
+        let path = beside(&place(config, end)?.0, ".lock");
+        // On a new machine the supervisor creates that directory, for the server's user.
+        if !path.with_file_name("").exists() {
+            return Ok(None);
+        }
+        let lock = lock(&path)?
+            .with_context(|| format!("another `regent restore --{}` runs on this member: wait for its end", &end[1..]))?;
+        Ok(Some(Self { path, _lock: lock }))
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let _removed = fs::remove_file(&self.path);
+    }
+}
+
 /// `None`: somebody works on that copy.
 fn lock(path: &Path) -> anyhow::Result<Option<File>> {
     let mut how = File::options();
@@ -132,7 +159,7 @@ fn lock(path: &Path) -> anyhow::Result<Option<File>> {
 }
 
 /// A file, or a directory with all that is in it; done, too, where there is none.
-fn remove_all(path: &Path) -> std::io::Result<()> {
+pub(super) fn remove_all(path: &Path) -> std::io::Result<()> {
     let gone = match path.symlink_metadata() {
         Ok(about) if about.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),

@@ -1,21 +1,24 @@
 //! Where the database is restored to: looked at before anything is copied, and empty again when it fails.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use regent_archive::replay as log_files;
+use regent_archive::Log;
 use regent_core::versions::Version;
-use regent_core::{EngineKind, MemberId, Position};
+use regent_core::{EngineKind, MemberId};
 use regent_engine::Secret;
+use regent_engine::alone::Handover;
 use regent_supervisor::protocol::{Ask, Done, Job, Tool};
 
 use super::aside::{self, Aside, remove};
 use super::choice::Choice;
-use super::replay::{self, Interrupted};
+use super::mapping::{self, Mapping};
+use super::replay::{self, Interrupted, Restored};
 use super::room::Room;
 use super::scratch::beside;
 use super::told::Teller;
+use super::{Args, drill};
 use crate::config::Config;
 use crate::private::Private;
 use crate::upgrade;
@@ -35,13 +38,15 @@ pub(super) struct Target {
     aside: Option<Aside>,
     /// Where a database serves beside it.
     room: Option<Room>,
+    hold_events: bool,
+    mappings: Vec<Mapping>,
 }
 
 /// Refuses what cannot work, before anything is changed.
 ///
 /// # Errors
 /// The member is none of the first, or belongs to a cluster; the data directory is not empty, or its volume has no room.
-pub(super) async fn examine(config: &Config, choice: &Choice, in_place: bool) -> anyhow::Result<Target> {
+pub(super) async fn examine(config: &Config, choice: &Choice, args: &Args) -> anyhow::Result<Target> {
     let database = config.database.as_ref().context("a witness has no database: restore on another member")?;
     ensure!(
         config.is_first(),
@@ -49,7 +54,7 @@ pub(super) async fn examine(config: &Config, choice: &Choice, in_place: bool) ->
         config.member.name
     );
     let data = database.data_dir.clone();
-    let aside = if in_place {
+    let aside = if args.in_place {
         aside::see_all_stopped(config).await?;
         Some(Aside::of(config)?)
     } else {
@@ -62,7 +67,10 @@ pub(super) async fn examine(config: &Config, choice: &Choice, in_place: bool) ->
         None
     };
     see_room(&Room::of(&data, &[])?, choice)?;
-    Ok(Target { log: beside(&data, ".log"), data, aside, room: None })
+    let (hold_events, mappings) = (args.hold_events, args.tablespace_mapping.clone());
+    ensure!(mappings.is_empty() || config.engine == EngineKind::Postgres, "--tablespace-mapping is for PostgreSQL only");
+    mapping::check(&mappings)?;
+    Ok(Target { log: beside(&data, ".log"), data, aside, room: None, hold_events, mappings })
 }
 
 /// Refuses a volume without room for the database that is restored.
@@ -75,14 +83,21 @@ pub(super) fn see_room(room: &Room, choice: &Choice) -> anyhow::Result<()> {
 impl Target {
     /// A directory that nobody else uses, while the member's own database serves.
     pub(super) fn scratch(data: &Path, room: Room) -> Self {
-        Self { data: data.to_owned(), log: beside(data, ".log"), aside: None, room: Some(room) }
+        Self {
+            data: data.to_owned(),
+            log: beside(data, ".log"),
+            aside: None,
+            room: Some(room),
+            hold_events: false,
+            mappings: Vec::new(),
+        }
     }
 
     /// Restores, and returns what the server holds then; it is stopped.
     ///
     /// # Errors
     /// What failed, or is missing. The data directory is empty then.
-    pub(super) async fn restore(self, config: &Config, me: MemberId, choice: &Choice, made: &Secret) -> anyhow::Result<Position> {
+    pub(super) async fn restore(self, config: &Config, me: MemberId, choice: &Choice, made: &Secret) -> anyhow::Result<Restored> {
         let server = Private::open(config, me, &self.data, "r").await?;
         check_version(config, &server, &choice.base.manifest.server_version).await?;
         if let Some(alone) = server.engine().alone() {
@@ -94,7 +109,7 @@ impl Target {
         }
         let begun = server.host().ask(Ask::Run(Job::BeginData), REMOVE).await;
         let restored = match begun {
-            Ok(_) => self.fill(&server, choice, made).await,
+            Ok(_) => self.fill(config, &server, choice, made).await,
             Err(error) => Err(error.into()),
         };
         let left = remove(&self.log);
@@ -110,7 +125,26 @@ impl Target {
         left.map(|()| held)
     }
 
-    async fn fill(&self, server: &Private, choice: &Choice, made: &Secret) -> anyhow::Result<Position> {
+    async fn fill(&self, config: &Config, server: &Private, choice: &Choice, made: &Secret) -> anyhow::Result<Restored> {
+        let began = Instant::now();
+        let (log, handover) = recorded(config, choice, began, self.download(choice).await).await?;
+        mapping::check_known(&self.data, &self.mappings)?;
+        if let Some(alone) = server.engine().alone() {
+            alone.place(server.host(), false).await?;
+        }
+        let handover = Handover {
+            hold_events: self.hold_events,
+            invalid_in_base: Some(choice.base.manifest.invalid_databases.clone()),
+            ..handover
+        };
+        let replayed = replay::run(server, &choice.plan.position, &log, (made, choice.above), (Interrupted::Anew, &handover));
+        let mut restored = recorded(config, choice, began, self.guard(Box::pin(replayed)).await).await?;
+        restored.notes.extend(mapping::apply(&self.data, &self.mappings)?);
+        Ok(restored)
+    }
+
+    /// Puts the base backup and the log where the server reads them.
+    async fn download(&self, choice: &Choice) -> anyhow::Result<(Log, Handover)> {
         let Choice { place, plan, .. } = choice;
         let teller = Teller::new("bringing the backup back");
         let told = |progress| teller.tell(progress);
@@ -122,17 +156,8 @@ impl Target {
         let fetched = async { place.fetch_log(plan, &self.log, &told).await.map_err(anyhow::Error::from) };
         let log = self.guard(Box::pin(fetched)).await?;
         teller.done(&format!("{} files", log.files.len()));
-        let (data, files) = (self.data.clone(), log.clone());
-        let laid = tokio::task::spawn_blocking(move || {
-            log_files::forget_owner(&data)?;
-            log_files::lay(&files, &data)?;
-            log_files::give(&data)
-        });
-        laid.await??;
-        if let Some(alone) = server.engine().alone() {
-            alone.place(server.host(), false).await?;
-        }
-        self.guard(Box::pin(replay::run(server, &plan.position, &log, (made, choice.above), Interrupted::Anew))).await
+        let handover = replay::lay(&log, &self.data).await?;
+        Ok((log, handover))
     }
 
     /// A database that serves on the same volume comes first.
@@ -142,6 +167,14 @@ impl Target {
             None => work.await,
         }
     }
+}
+
+/// A backup that fails to restore must not go on counting as restorable.
+async fn recorded<T>(config: &Config, choice: &Choice, began: Instant, result: anyhow::Result<T>) -> anyhow::Result<T> {
+    if let Err(error) = &result {
+        drill::record_failure(&choice.place, drill::outcome(config, choice, began.elapsed()), error).await;
+    }
+    result
 }
 
 /// The data directory is whole, or it is empty again: what a restore that failed has left is worth nothing, and takes room.
@@ -175,7 +208,20 @@ pub(super) async fn check_version(config: &Config, server: &Private, theirs: &st
         Done::JobDone { code: 0, tail } => tail,
         other => bail!("the server's program does not tell its version: {other:?}"),
     };
-    let (Some(ours), Some(backed_up)) = (Version::of(&said), Version::of(theirs)) else { return Ok(()) };
+    compare_versions(config, &said, theirs)
+}
+
+/// The same for a dry run, which starts no supervisor.
+pub(super) fn check_program(config: &Config, theirs: &str) -> anyhow::Result<()> {
+    let found = config.supervisor.as_ref().and_then(|supervisor| Some((supervisor.root.as_deref(), supervisor.command.first()?)));
+    let (root, program) = found.context("`supervisor.command` is needed, for example [mysqld]")?;
+    let said = crate::adopt::program::ask_version(root, program).map_err(|why| anyhow::anyhow!("{program} --version: {why}"))?;
+    compare_versions(config, &said, theirs)
+}
+
+fn compare_versions(config: &Config, said: &str, theirs: &str) -> anyhow::Result<()> {
+    let engine = config.engine;
+    let (Some(ours), Some(backed_up)) = (Version::of(said), Version::of(theirs)) else { return Ok(()) };
     if engine == EngineKind::Postgres && upgrade::is_carried(config, &backed_up.0.to_string()) {
         return Ok(());
     }

@@ -20,15 +20,16 @@ use jiff::SignedDuration;
 use regent_archive::catalogue::Base;
 use regent_archive::replay as log_files;
 use regent_archive::restore::judge;
-use regent_archive::{BaseId, Log, Manifest, Place, Store};
+use regent_archive::{BaseId, Manifest, Place, Store};
 use regent_core::{EngineKind, MemberId, Position};
+use regent_engine::alone::Handover;
 use regent_engine::{Alone, EngineError, Fault, Renewal, Secret};
 use regent_kube::Happening;
 use regent_supervisor::protocol::{Ask, Job};
 use tokio::time::{sleep, timeout};
 
 use super::aside::remove;
-use super::replay::{self, Interrupted};
+use super::replay::{self, Interrupted, Restored};
 use super::target::check_version;
 use super::told::Teller;
 use super::{StoreArgs, WishArgs, alone, beside, made, modest};
@@ -125,7 +126,6 @@ async fn found(args: &Args) -> anyhow::Result<()> {
         println!("This member copies from the first.");
         return Ok(());
     }
-    // Promoted, it must neither write into an archive nor take what the other database's subscriptions are sent.
     let config = modest(&args.source.load()?);
     let (data, me) = place(&config)?;
     if !marks::is_of(data, &args.id) {
@@ -179,9 +179,10 @@ async fn fill(args: &Args, config: &Config, server: &Private, mut begun: Begun, 
     let wish = args.wish().read()?.filter(|_| !has_all);
     let Some(wish) = wish else {
         copy.alone.finish(server.host(), &copy.held, LONG).await?;
+        let notes = copy.alone.hand_over(&Handover::default(), LONG).await?;
         server.stop().await?;
         log_files::forget_owner(data)?;
-        return Ok(copy.held);
+        return Ok(Restored { held: copy.held, notes }.report());
     };
     server.stop().await?;
     let store = Store::open(&args.store.settings(config)?)?;
@@ -195,20 +196,10 @@ async fn fill(args: &Args, config: &Config, server: &Private, mut begun: Begun, 
     let log = place.fetch_log(&plan, &folder, &|progress| teller.tell(progress)).await?;
     teller.done(&format!("{} files", log.files.len()));
     begun.aim(&config.directory, &log.reaches)?;
-    lay(&log, data).await?;
-    let held = replay::run(server, &copy.held, &log, (made, 0), Interrupted::GoesOn).await?;
+    let handover = replay::lay(&log, data).await?;
+    let held = replay::run(server, &copy.held, &log, (made, 0), (Interrupted::GoesOn, &handover)).await?.report();
     remove(&folder)?;
     Ok(held)
-}
-
-async fn lay(log: &Log, data: &Path) -> anyhow::Result<()> {
-    let (data, log) = (data.to_owned(), log.clone());
-    let laid = tokio::task::spawn_blocking(move || {
-        log_files::forget_owner(&data)?;
-        log_files::lay(&log, &data)?;
-        log_files::give(&data)
-    });
-    Ok(laid.await??)
 }
 
 /// A server that runs on the copy, and follows nobody.

@@ -31,6 +31,11 @@ pub(crate) fn of(tail: &str, starting: bool, ports: &str) -> String {
         Some(cause) if cause.contains("Address already in use") => {
             format!("{cause}; end what listens on {ports}, or choose another `database.port`")
         }
+        // PostgreSQL names the wrong lines before, as mere `LOG` lines.
+        Some(cause) if cause.ends_with("contains errors") => {
+            let named = lines.filter_map(|line| Some(line.split_once("LOG: ")?.1.trim()));
+            [cause].into_iter().chain(named).collect::<Vec<_>>().join("; ")
+        }
         Some(cause) => cause.to_owned(),
         None => lines.next_back().unwrap_or_default().to_owned(),
     }

@@ -39,7 +39,7 @@ const KNOCKS: u32 = 4;
 const REVIEW_PERIOD: Duration = Duration::from_secs(30);
 const REVIEW: Duration = Duration::from_secs(5);
 /// What a review may find; anything else says that it could not look.
-const REVIEWED: [Fault; 3] = [Fault::Collation, Fault::CrashUnsafe, Fault::SystemTables];
+const REVIEWED: [Fault; 4] = [Fault::Collation, Fault::SettingsFile, Fault::CrashUnsafe, Fault::SystemTables];
 /// While no server runs, its volume is looked at in every so many rounds.
 const DOWN_LOOKS: u32 = 10;
 /// After a failure: whether it lasts must be known within the health budget.

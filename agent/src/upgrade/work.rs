@@ -96,6 +96,7 @@ impl<'a> Work<'a> {
 
     /// Of the server that runs here.
     pub(super) async fn copy_of_server(&self) -> anyhow::Result<()> {
+        self.see_spaces()?;
         let port = self.config.database.as_ref().context("no database")?.port;
         let server = Private::open(&self.config, self.me, &self.old, "o").await?;
         let alone = server.engine().alone().context("no copies")?;
@@ -196,12 +197,12 @@ impl<'a> Work<'a> {
         let old = Ancestor { data_dir: self.old.clone(), programs: self.programs.old.clone(), lineage };
         successor(&server)?.inherit(server.host(), &self.programs.new, &old).await.with_context(|| self.reports())?;
         self.bring_peoples_files()?;
-        server.start().await?;
+        server.start_with_all_settings().await.context("the new version does not start with the present settings")?;
         if let Some(newest) = newest {
             // Whoever remembers the history of a number must not take another one for it.
             server.engine().pass_timelines(server.host(), newest.saturating_add(LEFT_OUT), SHORT).await?;
         }
-        successor(&server)?.look_around(LONG).await?;
+        successor(&server)?.look_around(&old.lineage, LONG).await?;
         if read_all {
             println!("reading all tables …");
             let begun = Instant::now();

@@ -15,6 +15,9 @@ pub struct BackupMetrics {
     gaps: GaugeVec,
     bytes: GaugeVec,
     made: GaugeVec,
+    drill_at: GaugeVec,
+    drill_failed: GaugeVec,
+    drill_duration: GaugeVec,
     requests: IntCounterVec,
 }
 
@@ -41,6 +44,9 @@ impl BackupMetrics {
             gaps: optional("regent_backup_gaps", "Gaps between the instants that can be had, within keep.days.")?,
             bytes: optional("regent_backup_stored_bytes", "What all backups take in the store.")?,
             made: optional("regent_backup_made_ratio", "Share of the bases planned within keep.days that were made.")?,
+            drill_at: optional("regent_backup_drill_timestamp_seconds", "When the last restore drill ended; 0: never.")?,
+            drill_failed: optional("regent_backup_drill_failed", "1 if the last restore drill, or a later restore, failed.")?,
+            drill_duration: optional("regent_backup_drill_duration_seconds", "How long the restore of the last drill took.")?,
             requests: counters(registry, "regent_backup_requests_total", "What was asked of the store.", &["kind"])?,
         })
     }
@@ -71,5 +77,9 @@ impl BackupMetrics {
         set(&self.bytes, status.map(|status| status.stored_bytes as f64));
         let made = |status: &BackupStatus| if status.planned == 0 { 1.0 } else { status.made as f64 / status.planned as f64 };
         set(&self.made, status.map(made));
+        let drill = status.map(|status| status.drill.clone().unwrap_or_default());
+        set(&self.drill_at, drill.as_ref().map(|drill| seconds(drill.at_ms)));
+        set(&self.drill_failed, drill.as_ref().map(|drill| f64::from(!drill.error.is_empty())));
+        set(&self.drill_duration, drill.as_ref().map(|drill| seconds(drill.duration_ms)));
     }
 }

@@ -22,6 +22,8 @@ pub struct Log {
     pub files: Vec<PathBuf>,
     /// What the server holds when all of them were applied to the plan's base.
     pub reaches: Position,
+    /// MariaDB: no commit times were recorded around the target time, so the binlog's own timestamps decided.
+    pub is_coarse: bool,
 }
 
 // === impl Place ===

@@ -104,7 +104,7 @@ impl World {
         let seen = Seen::Rows { rows: rows.len() as u64, digest: format!("{rows:?}") };
         self.pass(took);
         let took = took.as_micros() as u64;
-        Look { seen, until, end: last, position: upto.to_string(), took_us: took, read_us: took }
+        Look { seen, until, end: last, position: upto.to_string(), took_us: took, read_us: took, digest_version: 0 }
     }
 
     fn answer(&mut self, ask: Ask) -> Option<Told> {

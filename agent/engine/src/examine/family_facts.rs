@@ -56,8 +56,8 @@ pub(super) struct Facts {
     /// Each with its engine.
     pub(super) not_innodb: Vec<String>,
     pub(super) without_key: Vec<String>,
-    /// Columns that the server tells in six digits only.
-    pub(super) floats: Vec<String>,
+    /// Period columns of tables that are versioned by transaction ID.
+    pub(super) by_transaction_id: Vec<String>,
     pub(super) outside: Vec<String>,
     pub(super) encrypted: Vec<String>,
     pub(super) prepared: u64,
@@ -118,7 +118,10 @@ impl Facts {
     pub(super) async fn read(kind: EngineKind, access: &Access) -> Result<Self, EngineError> {
         let call = Call::new("ask the old server", LIMIT);
         let socket = access.directory.join(&access.socket);
-        let target = Target::new("localhost", 3306, &access.user, &access.password).without_tls().by_socket(&socket);
+        let target = Target::new("localhost", 3306, &access.user, &access.password).by_socket(&socket);
+        // On a socket `caching_sha2_password` expects the plain password at the first login, and sqlx sends that only over TLS.
+        let target =
+            if kind == EngineKind::Mysql && !access.password.reveal().is_empty() { target } else { target.without_tls() };
         let mut session = target.connect(&call).await.map_err(|failed| closed(failed.error, &access.user))?;
         let mut bare = target.bare().connect(&call).await?;
         let facts = Self::ask(kind, &mut session, &mut bare, call).await?;
@@ -163,8 +166,8 @@ impl Facts {
             "SELECT {name} AS name {people} AND NOT EXISTS (SELECT 1 FROM information_schema.TABLE_CONSTRAINTS c \
              WHERE c.TABLE_SCHEMA = t.TABLE_SCHEMA AND c.TABLE_NAME = t.TABLE_NAME AND c.CONSTRAINT_TYPE IN ('PRIMARY KEY', 'UNIQUE'))"
         );
-        let floats = format!(
-            "SELECT CONCAT({name}, '.', c.COLUMN_NAME) AS name {} AND c.DATA_TYPE = 'float'",
+        let by_transaction_id = format!(
+            "SELECT CONCAT({name}, '.', c.COLUMN_NAME) AS name {} AND c.DATA_TYPE = 'bigint' AND c.GENERATION_EXPRESSION = 'ROW END'",
             people.replace(
                 "TABLES t WHERE",
                 "TABLES t JOIN information_schema.COLUMNS c ON c.TABLE_SCHEMA = t.TABLE_SCHEMA AND c.TABLE_NAME = t.TABLE_NAME WHERE"
@@ -196,7 +199,7 @@ impl Facts {
             tables: asker.count(&format!("SELECT COUNT(*) AS number {people}")).await?,
             not_innodb: asker.names(&others).await?,
             without_key: asker.names(&keyless).await?,
-            floats: asker.names(&floats).await?,
+            by_transaction_id: asker.names(&by_transaction_id).await?,
             outside: asker.names(pick(MYSQL_OUTSIDE, MARIADB_OUTSIDE)).await?,
             encrypted: asker.names(pick(MYSQL_ENCRYPTED, MARIADB_ENCRYPTED)).await?,
             prepared: 0,

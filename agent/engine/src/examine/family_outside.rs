@@ -180,15 +180,15 @@ fn of_mysqls_dump(facts: &Facts, config: &Config) -> Vec<Finding> {
         "accounts that log in by mysql_native_password, which members of a later series do not take",
         "ALTER USER … IDENTIFIED WITH caching_sha2_password BY …; members of 8.4 take it with `mysql_native_password: \"ON\"` in `database.server_settings`",
     );
-    floats(facts).into_iter().chain(logins).collect()
+    logins.into_iter().collect()
 }
 
-fn floats(facts: &Facts) -> Option<Finding> {
+fn by_transaction_id(facts: &Facts) -> Option<Finding> {
     Finding::about(
         true,
-        &facts.floats,
-        "columns of type FLOAT, which a dump rounds to six digits",
-        "ALTER TABLE … MODIFY … DOUBLE, which changes no value",
+        &facts.by_transaction_id,
+        "system versioning by transaction ID, whose history a logical copy cannot keep",
+        "version these tables by timestamp, or adopt the server in place",
     )
 }
 
@@ -214,7 +214,7 @@ fn of_mariadb(facts: &Facts, members: &[MemberId]) -> Vec<Finding> {
     let changed = facts.given.iter().any(|given| given.name == "server_id" && given.at_run_time);
     let same = is_members(server_id) || (changed && history.split(',').any(written));
     let mut all: Vec<Finding> = family::domains(facts).into_iter().collect();
-    all.extend(floats(facts));
+    all.extend(by_transaction_id(facts));
     if same {
         all.push(Finding::refuse(
             format!("its clients write under the server id of a member ({server_id} is its own)"),
@@ -273,18 +273,21 @@ mod tests {
         assert_eq!(said(Facts { sources: db0, ..facts(&logs) }), [], "it did once");
         let filtered = said(Facts { filters: vec!["binlog_do_db=shop".to_owned()], ..facts(&good) });
         assert!(filtered.len() == 1 && filtered[0].refuses && filtered[0].what.contains("binlog_do_db=shop"), "{filtered:?}");
-        let floats = said(Facts { floats: vec!["shop.t.f".to_owned()], ..facts(&good) });
-        assert!(floats.len() == 1 && floats[0].refuses && floats[0].what.contains("shop.t.f"), "{floats:?}");
+        let by_transaction_id = said(Facts { by_transaction_id: vec!["shop.t.f".to_owned()], ..facts(&good) });
+        assert!(
+            by_transaction_id.len() == 1 && by_transaction_id[0].refuses && by_transaction_id[0].what.contains("shop.t.f"),
+            "{by_transaction_id:?}"
+        );
     }
 
     #[test]
-    fn what_a_dump_of_mysql_would_change_or_shut_out_is_no_matter_for_clones() {
+    fn what_a_dump_of_mysql_would_shut_out_is_no_matter_for_clones() {
         let old = Login { user: "app".to_owned(), host: "%".to_owned(), plugin: "mysql_native_password".to_owned() };
-        let facts = Facts { floats: vec!["shop.t.f".to_owned()], logins: vec![old], ..facts(&[]) };
+        let facts = Facts { logins: vec![old], ..facts(&[]) };
         assert_eq!(judge(MYSQL, &facts, &config(&[]), &[], false), []);
         let said = of_mysqls_dump(&facts, &config(&[]));
-        assert!(said.len() == 2 && said[0].what.contains("shop.t.f") && said[1].what.contains("app@%"), "{said:?}");
-        assert_eq!(of_mysqls_dump(&facts, &config(&[("loose-mysql-native-password", "ON")])).len(), 1);
+        assert!(said.len() == 1 && said[0].what.contains("app@%"), "{said:?}");
+        assert_eq!(of_mysqls_dump(&facts, &config(&[("loose-mysql-native-password", "ON")])), []);
     }
 
     #[test]

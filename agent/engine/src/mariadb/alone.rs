@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use regent_core::Position;
+use regent_core::{EngineKind, Position};
 use regent_supervisor::protocol::Start;
 
 use super::relay::{self, STATEMENT};
 use super::state::Snapshot;
 use super::{Mariadb, copy};
-use crate::alone::{Alone, Replayed};
+use crate::alone::{Alone, Handover, Replayed};
 use crate::error::EngineError;
 use crate::host::Host;
 use crate::my_alone;
@@ -23,7 +23,7 @@ use crate::types::Donor;
 const LOGS: &str = "CHANGE MASTER TO MASTER_HOST='-', MASTER_USE_GTID=no, MASTER_LOG_FILE='binlog.000001', MASTER_LOG_POS=4, \
      RELAY_LOG_FILE='relay.000001', RELAY_LOG_POS=4";
 
-pub(super) const OPEN: &str = "SET GLOBAL read_only=OFF";
+const OPEN: &str = "SET GLOBAL read_only=OFF";
 
 #[async_trait]
 impl Alone for Mariadb {
@@ -59,6 +59,10 @@ impl Alone for Mariadb {
             let state = format!("SET GLOBAL gtid_binlog_state={}", literal(&now.slave_pos));
             sql.run(&call.within(STATEMENT), &state).await?;
         }
+        if !my_alone::memory_tables(&mut sql, &call).await?.is_empty() {
+            // The binlog changes rows of theirs that no base backup has. A table filter would skip their DDL too.
+            sql.run(&call.within(STATEMENT), "SET GLOBAL slave_exec_mode = IDEMPOTENT").await?;
+        }
         sql.run(&call.within(STATEMENT), LOGS).await?;
         relay::replay(&mut sql, &call).await
     }
@@ -68,6 +72,11 @@ impl Alone for Mariadb {
         let mut sql = self.watch.lock(&call).await?;
         let position = Position::Mariadb(Snapshot::read(&mut sql, &call).await?.executed()?);
         Ok(Replayed { position, is_over: true, work: my_alone::work(&mut sql, &call).await? })
+    }
+
+    async fn hand_over(&self, handover: &Handover, deadline: Duration) -> Result<Vec<String>, EngineError> {
+        let call = Call::new("examine the restored data", deadline);
+        my_alone::hand_over(&mut *self.control(&call).await?, &call, handover, EngineKind::Mariadb).await
     }
 
     async fn finish(&self, _host: &dyn Host, _all: &Position, deadline: Duration) -> Result<(), EngineError> {

@@ -1,58 +1,39 @@
 //! A copy of a server that gives its files to nobody: a consistent dump, read into a new directory while people write on.
 //!
 //! ```text
-//!   <data>.new:  system tables ─► a server that only its socket reaches ◄── mariadb-dump ── the server outside
+//!   <data>.new:  system tables ─► a server for the agent alone ◄── copy, compare ── the server outside
 //!                                   └ accounts of Regent's, gtid_slave_pos: from there on it receives
 //! ```
 //!
 //! The dump is of one snapshot, whose GTID it tells. Accounts come as the rows of their tables: nothing of them is said anew.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use regent_core::versions::Version;
 use regent_core::{EngineKind, MemberId};
 use regent_supervisor::protocol::{FileContent, Job, Tool};
 
-use super::copy::{COPY, REMOVE, ask, copy_dir, make, run, tool};
+use super::copy::{COPY, REMOVE, ask, copy_dir, make, tool};
 use super::{accounts, launch};
 use crate::config::Config;
-use crate::error::EngineError;
+use crate::error::{EngineError, Fault};
 use crate::first_start::option_file;
 use crate::host::Host;
+use crate::my_copy::{Source, names, step};
 use crate::my_dump::{self, ASKS, DOING, login_file};
 use crate::my_homes;
-use crate::my_session::{Call, Session, Target};
+use crate::my_session::{Call, Target, literal};
 use crate::outside::Place;
 
 const KIND: EngineKind = EngineKind::Mariadb;
-/// A job that was cancelled has ended within this.
-const ENDS: Duration = Duration::from_secs(30);
 
 const LEFT_OUT: &str = "('mysql','information_schema','performance_schema','sys','regent')";
 /// Regent's own tables come along from another site: its primaries go on changing their rows, and a copy must have those.
 const LEFT_OUT_OF_SITE: &str = "('mysql','information_schema','performance_schema','sys')";
 
-/// From this version on the rows of system-versioned tables that count end in 2106. With the former end, 2038, they are history: deleted.
-const LATER_END: Version = Version(11, 5, 0);
-
-/// Options of the dump that do not depend on the server.
-const DUMP: [&str; 9] = [
-    "--single-transaction",
-    // The GTID of the snapshot, as a statement.
-    "--master-data=1",
-    "--gtid",
-    "--quick",
-    "--hex-blob",
-    "--routines",
-    "--events",
-    "--dump-history",
-    "--max-allowed-packet=1073741824",
-];
-
 /// For the server that reads the dump: whatever people have set, it is theirs when they are there.
-const READER: [&str; 13] = [
-    "--skip-networking",
+const READER: [&str; 14] = [
+    "--bind-address=127.0.0.1",
+    "--extra-port=0",
     "--skip-log-bin",
     "--read-only=OFF",
     "--init-connect=",
@@ -68,22 +49,21 @@ const READER: [&str; 13] = [
     "--wait-timeout=604800",
 ];
 
-/// Makes it; the caller swaps it in. `session` is one with the server outside.
+/// Makes it; the caller swaps it in.
 pub(super) async fn take(
     host: &dyn Host,
     config: &Config,
     place: &Place,
-    mut session: Session,
+    source: &Target,
     members: &[MemberId],
 ) -> Result<(), EngineError> {
     let call = Call::new(DOING, ASKS);
+    let mut session = source.connect(&call).await?;
     let version = session.row(&call, "SELECT @@version AS version").await?.unwrap_or_default();
-    let versions = my_dump::versions(host, KIND, version.text("version")).await?;
-    let history = versions.filter(|(own, old)| *old < LATER_END && *own >= LATER_END).map(|_| "--update-history".to_owned());
+    my_dump::versions(host, KIND, version.text("version")).await?;
     let bytes = my_dump::size(&mut session, &call, KIND).await?;
     let left_out = if place.is_site { LEFT_OUT_OF_SITE } else { LEFT_OUT };
-    let databases = my_dump::what(&mut session, &call, left_out).await?;
-    let what = history.into_iter().chain(databases).collect();
+    let dump = my_dump::system_tables(&mut session).await?;
     drop(session);
     if my_dump::is_there(host, bytes).await? {
         return Ok(());
@@ -93,26 +73,39 @@ pub(super) async fn take(
     let reader = reader(config);
     make(host, &reader, DOING, accounts::empty(&reader)).await?;
     let from = (place, config.wire.anchors(MemberId::OUTSIDE));
-    let job = run(host, DOING, job(&reader, from, what, members), COPY);
-    tokio::pin!(job);
-    let own = Target::new("localhost", 3306, accounts::ADMIN, &reader.admin_password).without_tls().by_socket(&socket(&reader));
-    tokio::select! {
-        ended = &mut job => ended?,
-        stalled = my_dump::watch(host, &own, KIND, bytes) => {
-            host.ask(regent_supervisor::protocol::Ask::CancelJob, ENDS).await?;
-            let _cancelled = tokio::time::timeout(ENDS, &mut job).await;
-            return Err(stalled);
-        }
-    }
+    let own = Target::new("127.0.0.1", reader.port, accounts::ADMIN, &reader.admin_password).without_tls();
+    let fill = Box::pin(async {
+        let mut sink = my_dump::connect_when_ready(&own).await?;
+        let mut source = Source::connect(source).await?;
+        let position = snapshot(&mut source).await?;
+        my_dump::copy_server(&mut source, &mut sink, left_out).await?;
+        sink.run(&format!("SET GLOBAL gtid_slave_pos = {}; {}", literal(&position), finish_sql(&reader, members))).await
+    });
+    my_dump::run(host, job(&reader, from, dump), (&own, KIND, bytes), fill).await?;
     my_homes::place(host, config, DOING).await?;
     host.progress(1.0, "the copy is complete");
     Ok(())
+}
+
+/// Takes the snapshot without a lock, and returns its GTID position.
+async fn snapshot(source: &mut Source) -> Result<String, EngineError> {
+    source.begin(&step()).await?;
+    let status =
+        source.rows.rows(&step(), "SHOW STATUS LIKE 'binlog_snapshot_file'; SHOW STATUS LIKE 'binlog_snapshot_position'").await?;
+    let place: Vec<String> = status.iter().map(|row| literal(row.text("Value"))).collect();
+    let position = names(&mut source.catalog, &format!("SELECT BINLOG_GTID_POS({})", place.join(", "))).await?.concat();
+    if position.is_empty() {
+        return Err(EngineError::new(DOING, Fault::Server, "the source server does not tell the GTID position of its snapshot"));
+    }
+    Ok(position)
 }
 
 /// The settings of the server that reads: all its files lie in the new directory.
 fn reader(config: &Config) -> Config {
     let mut reader = Config {
         data_dir: copy_dir(config),
+        // No router leads a client there.
+        port: config.admin_port,
         application: None,
         database: None,
         root_password: None,
@@ -128,7 +121,7 @@ fn socket(config: &Config) -> std::path::PathBuf {
     config.run_dir.join("copy.sock")
 }
 
-fn job(reader: &Config, (place, anchors): (&Place, Option<String>), what: Vec<String>, members: &[MemberId]) -> Job {
+fn job(reader: &Config, (place, anchors): (&Place, Option<String>), dump: Vec<String>) -> Job {
     let run_dir = &reader.run_dir;
     let files = ["copy-source.cnf", "copy-own.cnf", "copy-finish.sql"].map(|name| run_dir.join(name));
     let ca = run_dir.join("copy-source-ca.pem");
@@ -144,10 +137,9 @@ fn job(reader: &Config, (place, anchors): (&Place, Option<String>), what: Vec<St
     let mut secrets = vec![
         FileContent { path: source, text: source_text },
         FileContent { path: own, text: own_text + "default-character-set=utf8mb4\n" },
-        FileContent { path: finish, text: finish_sql(reader, members) },
+        FileContent { path: finish, text: my_dump::READY.to_owned() },
     ];
     secrets.extend(anchors.map(|text| FileContent { path: ca, text }));
-    let dump: Vec<String> = DUMP.map(str::to_owned).into_iter().chain(what).collect();
     let mut args: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     args.push(dump.len().to_string());
     args.extend(dump);
@@ -167,7 +159,7 @@ fn job(reader: &Config, (place, anchors): (&Place, Option<String>), what: Vec<St
 fn finish_sql(config: &Config, members: &[MemberId]) -> String {
     let own: String = members.iter().map(|member| accounts::admit_member(config, *member)).collect();
     format!(
-        "RESET SLAVE ALL;\nDELETE FROM mysql.global_priv WHERE User LIKE 'regent%';\nFLUSH PRIVILEGES;\n{}{}{own}SHUTDOWN;\n",
+        "RESET SLAVE ALL;\nDELETE FROM mysql.global_priv WHERE User LIKE 'regent%';\nFLUSH PRIVILEGES;\n{}{}{own}SHUTDOWN",
         accounts::agent(config),
         accounts::TABLES,
     )
@@ -189,7 +181,7 @@ mod tests {
         let config = config(&[("innodb_log_group_home_dir", "/fast"), ("lower_case_table_names", "1")]);
         let reader = reader(&config);
         let what = ["--databases", "--", "mysql", "shop"].map(str::to_owned).to_vec();
-        let Job::Tool { args, secrets, .. } = job(&reader, (&place(), None), what, &[MemberId(1)]) else { panic!("a tool") };
+        let Job::Tool { args, secrets, .. } = job(&reader, (&place(), None), what) else { panic!("a tool") };
         let count: usize = args[3].parse().expect("a number");
         assert_eq!(&args[4 + count - 2..4 + count], ["mysql", "shop"]);
         let server = &args[4 + count..];
@@ -202,7 +194,7 @@ mod tests {
     fn the_source_is_verified_where_a_ca_is_given() {
         let secrets = |ca: Option<&str>| {
             let from = (&place(), ca.map(str::to_owned));
-            let Job::Tool { secrets, .. } = job(&reader(&config(&[])), from, Vec::new(), &[]) else { panic!("a tool") };
+            let Job::Tool { secrets, .. } = job(&reader(&config(&[])), from, Vec::new()) else { panic!("a tool") };
             secrets
         };
         assert!(secrets(None)[0].text.contains("\nloose-disable-ssl-verify-server-cert\n"));

@@ -66,7 +66,7 @@ impl Engine for Mariadb {
     }
 
     fn parts(&self) -> &dyn crate::Parts {
-        self
+        &self.parts
     }
 
     fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::Outside>> {

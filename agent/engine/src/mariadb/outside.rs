@@ -19,7 +19,6 @@ use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::examine::{Examined, family_outside};
 use crate::host::Host;
-use crate::my_dump::DOING;
 use crate::my_rights::Rights;
 use crate::my_session::{Call, Kept, Row, Session, SqlError, Target, literal};
 use crate::my_setup::SILENT;
@@ -47,8 +46,6 @@ const UNLOCK: &str = "UPDATE mysql.global_priv p JOIN regent.closed c ON c.User 
     SET p.Priv = JSON_REMOVE(p.Priv, '$.account_locked'); FLUSH PRIVILEGES; SET GLOBAL read_only = OFF";
 const NO_MARK: &str = "DROP TABLE IF EXISTS regent.closed_events; DROP TABLE IF EXISTS regent.closed";
 
-const FLOAT: &str = "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME) AS name FROM information_schema.COLUMNS \
-    WHERE DATA_TYPE = 'float' AND TABLE_SCHEMA NOT IN ('mysql', 'information_schema', 'performance_schema', 'sys', 'regent') LIMIT 1";
 const TO_DO: &str = "people close it themselves (`move_in.closed_by_hand`): SET GLOBAL read_only = ON, GLOBAL event_scheduler = OFF \
     (or the same by its provider), end all of its clients, then take over";
 
@@ -222,21 +219,8 @@ impl Outside for Server {
         })
     }
 
-    /// Such columns may have come after the members followed it.
-    async fn check_copy(&self) -> Result<(), EngineError> {
-        if !self.place.is_site {
-            return Ok(());
-        }
-        let call = Call::new(DOING, CHANGES);
-        let Some(column) = self.connect(&call).await?.row(&call, FLOAT).await? else { return Ok(()) };
-        let why = format!("a dump rounds {}, of type FLOAT: ALTER TABLE … MODIFY … DOUBLE there first", column.text("name"));
-        Err(call.error(Fault::Refused, why))
-    }
-
     async fn copy(&self, host: &dyn Host, members: &[MemberId]) -> Result<bool, EngineError> {
-        let call = Call::new(DOING, CHANGES);
-        let session = self.connect(&call).await?;
-        dump::take(host, &self.config, &self.place, session, members).await.map(|()| true)
+        dump::take(host, &self.config, &self.place, &self.target, members).await.map(|()| true)
     }
 
     /// Settings do not lie in the data: people say them on the members.

@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use regent_core::Position;
+use regent_core::{EngineKind, Position};
 use regent_supervisor::protocol::Start;
 
 use super::Mysql;
 use super::state::State;
-use crate::alone::{Alone, Replayed};
+use crate::alone::{Alone, Handover, Replayed};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::my_alone;
@@ -27,7 +27,7 @@ const IDLE: &str = "SELECT COUNT(*) AS idle FROM performance_schema.threads WHER
      AND PROCESSLIST_STATE LIKE '% has read all relay log%' \
      AND NOT EXISTS (SELECT 1 FROM performance_schema.replication_applier_status_by_worker WHERE APPLYING_TRANSACTION <> '')";
 
-pub(super) const OPEN: &str = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF";
+const OPEN: &str = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF";
 
 #[async_trait]
 impl Alone for Mysql {
@@ -78,6 +78,11 @@ impl Alone for Mysql {
             is_over: idle,
             work: my_alone::work(&mut session, &call).await?,
         })
+    }
+
+    async fn hand_over(&self, handover: &Handover, deadline: Duration) -> Result<Vec<String>, EngineError> {
+        let call = Call::new("examine the restored data", deadline);
+        my_alone::hand_over(&mut *self.unlogged.lock(&call).await?, &call, handover, EngineKind::Mysql).await
     }
 
     async fn finish(&self, _host: &dyn Host, _all: &Position, deadline: Duration) -> Result<(), EngineError> {

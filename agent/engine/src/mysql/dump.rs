@@ -2,7 +2,7 @@
 //! dump, read into a new directory while people write on.
 //!
 //! ```text
-//!   <data>.new:  an empty database ─► a server for the agent alone ◄── mysqldump ◄── gate ◄── the server outside
+//!   <data>.new:  an empty database ─► a server for the agent alone ◄── copy, compare ◄── gate ◄── the server outside
 //!                  └ started once more: the system tables, which came with the dump, are brought to this series
 //! ```
 //!
@@ -15,15 +15,15 @@ use regent_supervisor::protocol::{Ask, Done, FileContent, Job};
 use tokio::time::timeout;
 
 use super::dump_job::LEFT_OUT;
-use super::gate::Gate;
 use super::log_place::LogPlace;
 use super::reclone::{COPY, REMOVE, SMALL, beside, copier_ended};
-use super::{Mysql, accounts};
+use super::{Mysql, accounts, gate};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
+use crate::my_copy::Source;
 use crate::my_dump::{self, ASKS, DOING};
 use crate::my_homes;
-use crate::my_session::{Call, Target};
+use crate::my_session::{Call, Target, literal};
 use crate::outside::Place;
 
 const KIND: EngineKind = EngineKind::Mysql;
@@ -49,7 +49,7 @@ impl Mysql {
         let call = Call::new(DOING, ASKS);
         let mut session = source.connect(&call).await?;
         let bytes = my_dump::size(&mut session, &call, KIND).await?;
-        let what = my_dump::what(&mut session, &call, LEFT_OUT).await?;
+        let what = my_dump::system_tables(&mut session).await?;
         drop(session);
         if my_dump::is_there(host, bytes).await? {
             return Ok(());
@@ -59,37 +59,19 @@ impl Mysql {
         let new = beside(&self.config.data_dir, ".new");
         host.progress(0.0, "making an empty database for the dump");
         self.initialise_directory(host, DOING, &new, accounts::scratch(&self.config)).await?;
-        let gate = Gate::shut(source, wanted.by_position).await?;
-        let job = self.dump_job(place, &gate.pass(), what, &new);
-        let reached = self.read_dump(host, job, gate, bytes).await?;
+        let fill = Box::pin(async {
+            let mut sink = my_dump::connect_when_ready(&self.admin_port).await?;
+            let mut source = Source::connect(source).await?;
+            let (executed, reached) = gate::snapshot(host, &mut source, wanted.by_position).await?;
+            sink.run(&format!("SET GLOBAL gtid_purged = {}", literal(&executed))).await?;
+            my_dump::copy_server(&mut source, &mut sink, LEFT_OUT).await?;
+            sink.run("SHUTDOWN").await.map(|()| reached)
+        });
+        let reached = my_dump::run(host, self.dump_job(place, what, &new), (&self.admin_port, KIND, bytes), fill).await?;
         self.renew_system_tables(host, &new, wanted, reached).await?;
         my_homes::place(host, &self.config, DOING).await?;
         host.progress(1.0, "the copy is complete");
         Ok(())
-    }
-
-    /// Of which place in the log it is, where GTIDs do not tell.
-    async fn read_dump(&self, host: &dyn Host, job: Job, gate: Gate, bytes: u64) -> Result<Option<LogPlace>, EngineError> {
-        let job = host.ask(Ask::Run(job), COPY + SMALL);
-        tokio::pin!(job);
-        let opened = tokio::select! {
-            // Before anything could come through.
-            ended = &mut job => return Err(copier_ended(ended)),
-            opened = gate.open(host, &self.admin_port) => opened,
-        };
-        let failed = match opened {
-            Err(failed) => failed,
-            Ok(place) => tokio::select! {
-                ended = &mut job => return match ended {
-                    Ok(Done::JobDone { code: 0, .. }) => Ok(place),
-                    ended => Err(copier_ended(ended)),
-                },
-                stalled = my_dump::watch(host, &self.admin_port, KIND, bytes) => stalled,
-            },
-        };
-        host.ask(Ask::CancelJob, SMALL).await?;
-        let _cancelled = timeout(SMALL, &mut job).await;
-        Err(failed)
     }
 
     /// As a new program does with old data. From `place` on it will receive.

@@ -7,22 +7,10 @@ use regent_supervisor::protocol::{FileContent, Job, Tool};
 
 use super::reclone::COPY;
 use super::{AGENT, Mysql, settings};
-use crate::my_dump::login_file;
+use crate::my_dump::{READY, login_file};
 use crate::outside::Place;
 
 pub(super) const LEFT_OUT: &str = "('mysql','information_schema','performance_schema','sys')";
-
-/// Options of the dump that do not depend on the server. With GTIDs of its own it would take a lock without asking who is there.
-const DUMP: [&str; 8] = [
-    "--single-transaction",
-    "--set-gtid-purged=OFF",
-    "--quick",
-    "--hex-blob",
-    "--routines",
-    "--events",
-    "--no-tablespaces",
-    "--max-allowed-packet=1073741824",
-];
 
 /// For the server that reads the dump: whatever people have set, it is theirs when they are there.
 const READER: [&str; 13] = [
@@ -51,8 +39,7 @@ impl Mysql {
         args
     }
 
-    /// `first` is what the dump says before anything else.
-    pub(super) fn dump_job(&self, place: &Place, first: &str, what: Vec<String>, new: &Path) -> Job {
+    pub(super) fn dump_job(&self, place: &Place, what: Vec<String>, new: &Path) -> Job {
         let files = ["copy-source.cnf", "copy-own.cnf", "copy-finish.sql"].map(|name| self.run_file(name));
         let anchors = self.config.wire.anchors(MemberId::OUTSIDE);
         let ca = self.run_file("copy-source-ca.pem");
@@ -64,12 +51,11 @@ impl Mysql {
         let source = login_file((place.login.as_str(), &place.password), (place.host.as_str(), place.port), &tls);
         let own = (AGENT, &self.config.admin_password);
         let own = login_file(own, ("127.0.0.1", self.config.admin_port), "ssl-mode=REQUIRED\nmax-allowed-packet=1073741824\n");
-        let texts = [source, own, "SHUTDOWN;\n".to_owned()];
+        let texts = [source, own, READY.to_owned()];
         let mut secrets: Vec<FileContent> =
             files.iter().cloned().zip(texts).map(|(path, text)| FileContent { path, text }).collect();
         secrets.extend(anchors.map(|text| FileContent { path: ca, text }));
-        let dump: Vec<String> =
-            DUMP.map(str::to_owned).into_iter().chain([format!("--init-command={first}")]).chain(what).collect();
+        let dump: Vec<String> = ["--set-gtid-purged=OFF".to_owned()].into_iter().chain(what).collect();
         let mut args: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
         args.push(dump.len().to_string());
         args.extend(dump);
@@ -86,7 +72,7 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn the_dump_waits_at_the_gate_and_its_reader_has_its_files_in_the_new_directory() {
+    fn the_reader_has_its_files_in_the_new_directory() {
         let config = crate::Config {
             admin_port: 33062,
             ..config(&[("innodb_log_group_home_dir", "/fast"), ("lower_case_table_names", "1")])
@@ -95,14 +81,13 @@ mod tests {
         let (login, password) = ("mover".to_owned(), Secret::new("a\"b\\c#d"));
         let place = Place { host: "old".to_owned(), port: 3306, login, password, is_site: false, closed_by_hand: false };
         let what = ["--databases", "--", "mysql", "shop"].map(str::to_owned).to_vec();
-        let job = mysql.dump_job(&place, "DO GET_LOCK('x', 1)", what, Path::new("/data.new"));
+        let job = mysql.dump_job(&place, what, Path::new("/data.new"));
         let Job::Tool { args, secrets, .. } = job else { panic!("a tool") };
         let count: usize = args[3].parse().expect("a number");
-        assert!(args[4..4 + count].contains(&"--init-command=DO GET_LOCK('x', 1)".to_owned()));
         assert_eq!(&args[4 + count - 2..4 + count], ["mysql", "shop"]);
         let server = &args[4 + count..];
         assert!(server.contains(&"--datadir=/data.new".to_owned()) && server.contains(&"--lower-case-table-names=1".to_owned()));
         assert!(!server.iter().any(|arg| arg.contains("/fast")), "{server:?}");
-        assert!(secrets[0].text.contains("password=\"a\\\"b\\\\c#d\"\n") && secrets[2].text == "SHUTDOWN;\n");
+        assert!(secrets[0].text.contains("password=\"a\\\"b\\\\c#d\"\n") && secrets[2].text == crate::my_dump::READY);
     }
 }

@@ -132,7 +132,7 @@ impl Mysql {
 
     async fn copy_beside(&self, host: &dyn Host, donor: &Donor, empty: bool) -> Result<(), EngineError> {
         // With files elsewhere the own server is left as it is: until the swap it must be able to go back to them.
-        if !empty && my_homes::of(&self.config).is_empty() {
+        if !empty && my_homes::homes(&self.config).is_empty() {
             host.progress(0.0, "starting the own server as copier");
             match self.copy_with(host, donor, &self.config.data_dir.clone(), OWN_COPIER_START).await {
                 // A server that never came up: its directory is broken, or its accounts are not ours.

@@ -16,8 +16,8 @@ const BUSY: &str = "SELECT CONCAT('connection ', t.PROCESSLIST_ID, ', for ', ROU
     AND e.TIMER_WAIT > 1e11 AND t.PROCESSLIST_COMMAND IN ('Query', 'Execute', 'Connect') ORDER BY e.TIMER_WAIT DESC LIMIT 1";
 
 /// A session that falls silent, its machine being lost, is ended by the server: else it would hold the lock for hours.
-const IMPATIENT: &str = "SET SESSION wait_timeout = 5";
-pub(super) const UNLOCK: &str = "UNLOCK TABLES; SET SESSION wait_timeout = 28800";
+const IMPATIENT: &str = "SET SESSION wait_timeout = 5, lock_wait_timeout = 2";
+pub(super) const UNLOCK: &str = "UNLOCK TABLES; SET SESSION wait_timeout = 604800, lock_wait_timeout = 30";
 
 /// A statement that waited for a lock in vain, one that gave way in a deadlock, and a table that was dropped meanwhile.
 const IN_VAIN: [u16; 3] = [1205, 1213, 1146];

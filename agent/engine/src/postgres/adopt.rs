@@ -87,7 +87,7 @@ impl Postgres {
         let mut session = connect_when_up(host, &target).await?;
         let text = |row: &super::session::Row| row.text("name").to_owned();
         let roles: Vec<String> = session.rows(OWN_ROLES).await?.iter().map(text).collect();
-        let databases = "SELECT datname::text AS name FROM pg_database WHERE datallowconn";
+        let databases = "SELECT datname::text AS name FROM pg_database WHERE datallowconn AND datconnlimit <> -2";
         let databases: Vec<String> = session.rows(databases).await?.iter().map(text).collect();
         if roles.is_empty() {
             return Ok(());

@@ -13,7 +13,7 @@ use super::directory::For;
 use super::session::{Call, Lease, identifier};
 use super::{Postgres, settings, wal};
 use crate::Engine as _;
-use crate::alone::{Alone, Replayed};
+use crate::alone::{Alone, Handover, Replayed};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::types::{Donor, SyncRule};
@@ -31,6 +31,18 @@ const BY_PAGES: [&str; 3] = ["enable_indexscan", "enable_indexonlyscan", "enable
 
 /// What [`Alone::try_out`] makes.
 const TRIAL: &str = "regent_trial";
+
+const INVALID: &str = "SELECT oid, datname FROM pg_database WHERE datconnlimit = -2";
+/// See [`Alone::hand_over`].
+const NOTES: &str = "\
+    SELECT format('subscription %I is disabled. Once the original is gone: ALTER SUBSCRIPTION %1$I ENABLE', subname) AS note \
+        FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE subenabled AND datname = current_database() \
+    UNION ALL SELECT format('prepared transaction %L holds its locks. End it: COMMIT PREPARED %1$L or ROLLBACK PREPARED %1$L', gid) \
+        FROM pg_prepared_xacts WHERE database = current_database() \
+    UNION ALL SELECT format('%s is unlogged, so its contents are not restored', oid::regclass) FROM pg_class \
+        WHERE relpersistence = 'u' AND relkind IN ('r', 'S') \
+    UNION ALL SELECT 'pg_cron runs its jobs once the server starts. The setting cron.launch_active_jobs = off holds them' \
+        FROM pg_extension WHERE extname = 'pg_cron'";
 
 const STATE: &str = "SELECT pg_get_wal_replay_pause_state() AS pause";
 
@@ -51,11 +63,12 @@ impl Alone for Postgres {
             let mut session = target.connect(call).await?;
             for table in session.rows(TABLES).await? {
                 let name = table.text("name");
-                session.run(&format!("SELECT count(*) FROM ONLY {name}")).await.map_err(|error| EngineError {
-                    detail: format!("table {name} of database {database}: {}", error.detail),
-                    ..error
-                })?;
-                read += 1;
+                match session.run(&format!("SELECT count(*) FROM ONLY {name}")).await {
+                    Ok(()) => read += 1,
+                    // A transaction that was open during the copy holds its lock here for good.
+                    Err(error) if error.fault == Fault::Refused => tracing::warn!(name, database, "A locked table is not read"),
+                    Err(error) => return Err(error.about(format!("table {name} of database {database}"))),
+                }
             }
         }
         Ok(read)
@@ -115,14 +128,25 @@ impl Alone for Postgres {
         let mut session = self.control.lock(call).await?;
         session.run("ALTER ROLE regent RESET \"regent.archived\"").await?;
         session.run("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active").await?;
-        drop(session);
-        // The database that it was a copy of may live, and receives by the same names.
+        Ok(())
+    }
+
+    async fn invalid_databases(&self, deadline: Duration) -> Result<Vec<u32>, EngineError> {
+        let rows = self.status.lock(Call::new("list the databases", deadline)).await?.rows(INVALID).await?;
+        Ok(rows.iter().filter_map(|row| row.parse("oid")).collect())
+    }
+
+    async fn hand_over(&self, handover: &Handover, deadline: Duration) -> Result<Vec<String>, EngineError> {
+        let call = Call::new("examine the restored data", deadline);
+        let mut notes = undo_unfinished_drops(&mut self.control.lock(call).await?, handover).await?;
         for database in self.databases(call).await? {
-            let target = self.control.target().clone().in_database(&database);
+            let target = self.control.target().clone().in_database(&database).with("session_replication_role", "replica");
             let mut session = target.connect(call).await?;
+            notes.extend(session.rows(NOTES).await?.iter().map(|row| format!("database {database}: {}", row.text("note"))));
+            // The database that it was a copy of may live, and receives by the same names.
             disable_subscriptions(&mut session).await?;
         }
-        Ok(())
+        Ok(notes)
     }
 }
 
@@ -131,7 +155,9 @@ impl Alone for Postgres {
 impl Postgres {
     pub(super) async fn databases(&self, call: Call) -> Result<Vec<String>, EngineError> {
         let mut session = self.status.lock(call).await?;
-        let rows = session.rows("SELECT datname::text AS name FROM pg_database WHERE datallowconn ORDER BY datname").await?;
+        let rows = session
+            .rows("SELECT datname::text AS name FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY datname")
+            .await?;
         Ok(rows.iter().map(|row| row.text("name").to_owned()).collect())
     }
 
@@ -147,12 +173,30 @@ impl Postgres {
     }
 }
 
+/// `DROP DATABASE` marks a database invalid before it commits. Its files are whole if that happened in the replayed WAL.
+async fn undo_unfinished_drops(session: &mut Lease<'_>, handover: &Handover) -> Result<Vec<String>, EngineError> {
+    let mut notes = Vec::new();
+    for row in session.rows(INVALID).await? {
+        let (oid, name) = (row.parse::<u32>("oid").unwrap_or_default(), row.text("datname"));
+        let has_files = session.row(&format!("SELECT pg_database_size({oid}::oid) > 0 AS has")).await?.flag("has");
+        if has_files && handover.invalid_in_base.as_ref().is_some_and(|invalid| !invalid.contains(&oid)) {
+            session.run(&format!("UPDATE pg_database SET datconnlimit = -1 WHERE oid = {oid}")).await?;
+            notes.push(format!(
+                "database {name}: its DROP DATABASE had not committed, so it is restored, without a connection limit"
+            ));
+        } else {
+            notes.push(format!("database {name} is invalid after an interrupted DROP DATABASE. Drop it again"));
+        }
+    }
+    Ok(notes)
+}
+
 async fn disable_subscriptions(session: &mut Lease<'_>) -> Result<(), EngineError> {
     let sql = "SELECT subname::text AS name FROM pg_subscription WHERE subenabled \
                AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
     for subscription in session.rows(sql).await? {
         let name = subscription.text("name");
-        tracing::warn!(name, "A subscription is disabled: the database that this is a copy of may have it still");
+
         session.run(&format!("ALTER SUBSCRIPTION {} DISABLE", identifier(name))).await?;
     }
     Ok(())

@@ -64,21 +64,10 @@ struct Layout {
 impl Reader {
     /// `target`: the agent's own account.
     pub(super) fn new(target: Target) -> Self {
-        let target = [
-            ("DateStyle", "ISO"),
-            ("IntervalStyle", "postgres"),
-            ("TimeZone", "UTC"),
-            ("bytea_output", "hex"),
-            ("extra_float_digits", "1"),
-            ("lc_monetary", "C"),
-            ("row_security", "off"),
-            ("jit", "off"),
-            ("enable_seqscan", "off"),
-            ("max_parallel_workers_per_gather", "0"),
-            ("lock_timeout", "200"),
-        ]
-        .into_iter()
-        .fold(target, |target, (name, value)| target.with(name, value));
+        let target =
+            [("jit", "off"), ("enable_seqscan", "off"), ("max_parallel_workers_per_gather", "0"), ("lock_timeout", "200")]
+                .into_iter()
+                .fold(super::compare::exact(target), |target, (name, value)| target.with(name, value));
         Self {
             target: target.with("statement_timeout", &STATEMENT.as_millis().to_string()),
             kept: Arc::default(),

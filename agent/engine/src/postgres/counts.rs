@@ -20,7 +20,7 @@ const SQL: &str = "\
     FROM pg_stat_database";
 
 /// Looks at every file of every database.
-const SIZES: &str = "SELECT datname, pg_database_size(oid) AS bytes FROM pg_database WHERE datallowconn AND NOT datistemplate";
+const SIZES: &str = "SELECT datname, pg_database_size(oid) AS bytes FROM pg_database WHERE datallowconn AND datconnlimit <> -2 AND NOT datistemplate";
 
 // === impl Postgres ===
 

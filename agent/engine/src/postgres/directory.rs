@@ -213,9 +213,11 @@ impl Postgres {
         let free = free(host, doing).await?.max(before);
         let account = replication_account(self.config.member);
         let primary = Target::to_member(&self.config, Some(donor.member), &donor.host, donor.port);
-        let (all, bytes) = match donor.bytes {
-            Some(bytes) => (bytes, bytes),
-            None => sizes_of(&primary).await?,
+        let (all, bytes) = match (whom, donor.bytes) {
+            // Its tablespaces come into its data directory.
+            (For::Private, _) => sizes_of(&primary).await.map(|(all, _)| (all, all))?,
+            (_, Some(bytes)) => (bytes, bytes),
+            (_, None) => sizes_of(&primary).await?,
         };
         let mut session = primary.connect(Call::new(doing, DONOR)).await.map_err(locked_out)?;
         // Left by a copy that was interrupted.
@@ -226,14 +228,10 @@ impl Postgres {
         }
         let dirs = spaces::places(&mut session, &self.config.data_dir).await?;
         drop(session);
-        if let (For::Private, Some(dir)) = (whom, dirs.first()) {
-            let detail = format!(
-                "there are tablespaces outside of the data directory ({}): move what is in them (ALTER TABLE … SET TABLESPACE pg_default)",
-                dir.display()
-            );
-            return Err(EngineError::new(doing, Fault::Refused, detail));
-        }
-        let mappings = spaces::expect(host, &primary, dirs).await?;
+        let mappings = match whom {
+            For::Private => spaces::into_copy(&dirs, &self.new_dir()),
+            For::Member { .. } => spaces::expect(host, &primary, dirs).await?,
+        };
         let copy = self.basebackup(host, donor, &account, (whom, mappings));
         if let Err(error) = watch(host, &primary, Reads::Copy(all), copy).await {
             return Err(why_it_ended(&primary, &account, error).await);

@@ -54,8 +54,8 @@ fn judge(facts: &Facts) -> Vec<Finding> {
         about(
             true,
             &facts.unlogged,
-            "unlogged tables would lose their rows: a member's server begins as a standby, which empties them",
-            "ALTER TABLE … SET LOGGED, or TRUNCATE where the rows do not matter",
+            "unlogged tables and sequences would lose their contents: a member's server begins as a standby, which empties them",
+            "ALTER TABLE or ALTER SEQUENCE … SET LOGGED, or TRUNCATE where the rows do not matter",
         ),
         about(
             true,

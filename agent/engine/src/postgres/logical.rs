@@ -8,6 +8,7 @@
 //! ```
 
 mod accounts;
+mod compare;
 mod copy;
 mod definitions;
 mod examine;
@@ -33,6 +34,7 @@ use crate::error::EngineError;
 use crate::outside::Place;
 use crate::wire;
 
+pub use compare::Compared;
 pub use examine::Survey;
 
 /// The old server's password, in the data directory.

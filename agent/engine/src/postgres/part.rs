@@ -1,109 +1,111 @@
-//! One database or table of PostgreSQL: out by `pg_dump`, in by `psql` ([`crate::part`]).
+//! Partial restore for PostgreSQL ([`crate::part`]): `pg_dump` on the temporary server, `psql` on the primary.
 //!
-//! The server that it is taken out of is nobody's: there it gets its new name, and the dump says nothing else.
+//! The part gets its new name on the temporary server. The script itself compares the copy, so a difference stops it before a table
+//! is committed or a database is renamed.
 
-use std::path::Path;
+mod database;
+mod dependencies;
+mod script;
+mod table;
+
 use std::time::Duration;
 
 use async_trait::async_trait;
-use regent_supervisor::protocol::{FileContent, Job, Tool};
+use regent_supervisor::protocol::FileContent;
 
-use super::session::{Call, identifier, literal};
-use super::{Postgres, settings};
+use super::session::{Call, Lease, Target, identifier, literal};
+use super::{Postgres, compare, settings};
 use crate::Engine as _;
 use crate::config::Config;
-use crate::error::EngineError;
-use crate::part::{Part, Parts, job, missing, taken};
+use crate::error::{EngineError, Fault};
+use crate::host::Host;
+use crate::part::{Destination, Part, Parts, Report, STAGING, missing, taken};
 use crate::types::SyncRule;
+use script::Plan;
 
-/// Names that are told to whoever has misspelt one.
-const TOLD: usize = 20;
+const DOING: &str = "restore";
+/// For work that reads or writes the whole part.
+const LONG: Duration = Duration::from_secs(7 * 24 * 3600);
+const SHORT: Duration = Duration::from_secs(600);
 
 #[async_trait]
 impl Parts for Postgres {
-    async fn take_out(&self, part: &Part, into: &str, to: &Path, deadline: Duration) -> Result<Job, EngineError> {
-        self.promote(&SyncRule::none(), deadline).await?;
-        let call = Call::new("take it out of the backup", deadline);
-        let mut args = ["--no-password", "--no-publications", "--no-subscriptions"].map(str::to_owned).to_vec();
-        let databases = self.names("SELECT datname::text AS name FROM pg_database WHERE datallowconn", None, call).await?;
+    async fn check_free(&self, part: &Part, into: &str) -> Result<(), EngineError> {
+        let databases = self.ask_in("postgres", "SELECT datname AS name FROM pg_database").await?;
+        let Some(table) = &part.table else {
+            return if databases.iter().any(|name| name == into) {
+                Err(taken(DOING, &format!("a database {into}")))
+            } else {
+                Ok(())
+            };
+        };
         if !databases.contains(&part.database) {
-            return Err(missing(call.doing, &Part { table: None, schema: String::new(), ..part.clone() }, &databases));
+            let why = format!("there is no database {} here: restore all of it, by --only {0}", part.database);
+            return Err(EngineError::new(DOING, Fault::Refused, why));
         }
-        let database = match &part.table {
-            None => {
-                args.push("--create".to_owned());
-                if into != part.database {
-                    let rename = format!("ALTER DATABASE {} RENAME TO {}", identifier(&part.database), identifier(into));
-                    // Nobody may be in it.
-                    self.control.target().clone().in_database("template1").connect(call).await?.run(&rename).await?;
-                }
-                into
-            }
-            Some(table) => {
-                args.extend(self.name_table(part, table, into, call).await?);
-                &part.database
-            }
-        };
-        let (env, secret) = way(&self.config, "part-out.pgpass", database);
-        Ok(job(Tool::PgDump, args, env, secret, (None, Some(to))))
+        let found = format!("SELECT WHERE to_regclass({}) IS NOT NULL", literal(&qualified(into, table)));
+        if self.ask_in(&part.database, &found).await?.is_empty() {
+            Ok(())
+        } else {
+            Err(taken(DOING, &format!("a table {into}.{table}")))
+        }
     }
 
-    async fn put_in(&self, part: &Part, into: &str, from: &Path, deadline: Duration) -> Result<Job, EngineError> {
-        let call = Call::new("put it into the cluster", deadline);
-        let mut args = ["--no-password", "--no-psqlrc", "--quiet", "--output=/dev/null", "--set=ON_ERROR_STOP=1"]
-            .map(str::to_owned)
-            .to_vec();
-        let databases = self.names("SELECT datname::text AS name FROM pg_database", None, call).await?;
-        let database = match &part.table {
-            None if databases.iter().any(|name| name == into) => return Err(taken(call.doing, &format!("a database {into}"))),
-            None => "postgres",
-            Some(table) => {
-                if !databases.contains(&part.database) {
-                    let why = format!("there is no database {} here: restore all of it, by --only {0}", part.database);
-                    return Err(call.error(crate::Fault::Refused, why));
-                }
-                let (found, what) = if into == part.schema {
-                    let name = literal(&format!("{}.{}", identifier(into), identifier(table)));
-                    (format!("SELECT 'there' AS name WHERE to_regclass({name}) IS NOT NULL"), format!("a table {part}"))
-                } else {
-                    let name = literal(into);
-                    (format!("SELECT nspname::text AS name FROM pg_namespace WHERE nspname = {name}"), format!("a schema {into}"))
-                };
-                if !self.names(&found, Some(&part.database), call).await?.is_empty() {
-                    return Err(taken(call.doing, &what));
-                }
-                args.push("--single-transaction".to_owned());
-                &part.database
-            }
-        };
-        let (env, secret) = way(&self.config, "part-in.pgpass", database);
-        Ok(job(Tool::Psql, args, env, secret, (Some(from), None)))
-    }
-
-    async fn size(&self, part: &Part, deadline: Duration) -> Result<u64, EngineError> {
-        let call = Call::new("measure it", deadline);
+    async fn find(&self, part: &Part) -> Result<u64, EngineError> {
+        self.promote(&SyncRule::none(), SHORT).await?;
+        let databases =
+            self.ask_in("postgres", "SELECT datname AS name FROM pg_database WHERE datconnlimit <> -2 ORDER BY 1").await?;
+        if !databases.contains(&part.database) {
+            return Err(missing(DOING, &Part { table: None, schema: String::new(), ..part.clone() }, &databases));
+        }
+        // A database is often closed to connections just before it is dropped.
+        self.ask_in("postgres", &format!("ALTER DATABASE {} ALLOW_CONNECTIONS true", identifier(&part.database))).await?;
+        // They were not committed at the recovery target, and hold their locks.
+        let prepared = "SELECT gid AS name FROM pg_prepared_xacts WHERE database = current_database()";
+        for id in self.ask_in(&part.database, prepared).await? {
+            self.ask_in(&part.database, &format!("ROLLBACK PREPARED {}", literal(&id))).await?;
+        }
         let size = match &part.table {
-            None => format!("SELECT pg_database_size({})::text AS name", literal(&part.database)),
+            None => "SELECT pg_database_size(current_database()) AS name".to_owned(),
             Some(table) => {
-                let name = literal(&format!("{}.{}", identifier(&part.schema), identifier(table)));
-                format!(
-                    "SELECT sum(pg_total_relation_size(relid))::text AS name \
-                     FROM (SELECT {name}::regclass AS relid UNION SELECT relid FROM pg_partition_tree({name})) all_of_it"
-                )
+                let tables = format!(
+                    "SELECT relname AS name FROM pg_class WHERE relnamespace = to_regnamespace({}) AND relkind IN ('r', 'p') ORDER BY 1",
+                    literal(&identifier(&part.schema))
+                );
+                let tables = self.ask_in(&part.database, &tables).await?;
+                if !tables.contains(table) {
+                    return Err(missing(DOING, part, &tables));
+                }
+                format!("SELECT sum(pg_total_relation_size(name)) AS name FROM ({}) t", table::family(&part.schema, table))
             }
         };
-        let database = part.table.as_ref().map(|_| part.database.as_str());
-        Ok(self.names(&size, database, call).await?.first().and_then(|size| size.parse().ok()).unwrap_or(0))
+        Ok(self.ask_in(&part.database, &size).await?.concat().parse().unwrap_or(0))
     }
 
-    /// Rights come with the dump, and a table comes in one transaction.
-    async fn settle(&self, part: &Part, into: &str, is_good: bool, deadline: Duration) -> Result<(), EngineError> {
-        if is_good || part.table.is_some() {
-            return Ok(());
+    async fn restore(&self, host: &dyn Host, part: &Part, into: &str, to: Destination<'_>) -> Result<Report, EngineError> {
+        let live = if let Destination::Primary(primary) = &to { Some(Self::new(primary.config.clone())?) } else { None };
+        let mut plan = match &part.table {
+            Some(table) => table::plan(self, live.as_ref(), (part, table), into).await?,
+            None => database::plan(self, live.as_ref(), &part.database, into).await?,
+        };
+        if let Some(live) = &live {
+            self.fit_tablespaces(live, &mut plan).await?;
         }
-        let call = Call::new("remove what was not restored whole", deadline);
-        let target = self.control.target().clone().with("statement_timeout", "0");
-        target.connect(call).await?.run(&format!("DROP DATABASE IF EXISTS {} WITH (FORCE)", identifier(into))).await
+        match to {
+            Destination::File(mut script) => plan.write(host, &self.config, &mut script).await?,
+            Destination::Primary(primary) if primary.dry_run => {}
+            Destination::Primary(primary) => {
+                self.clean_up(primary.config).await?;
+                let database = if part.table.is_some() { &part.database } else { "postgres" };
+                plan.load(host, &self.config, &primary, database).await?;
+            }
+        }
+        Ok(plan.report)
+    }
+
+    /// A table needs nothing, because it is loaded in one transaction.
+    async fn clean_up(&self, primary: &Config) -> Result<(), EngineError> {
+        Self::new(primary.clone())?.ask_in("postgres", &format!("DROP DATABASE IF EXISTS {STAGING} WITH (FORCE)")).await.map(drop)
     }
 }
 
@@ -122,56 +124,50 @@ pub(super) fn way(config: &Config, name: &str, database: &str) -> (Vec<(String, 
     (env, FileContent { path, text: settings::pass_line("regent", &config.admin_password) })
 }
 
-// === impl Postgres ===
+fn qualified(schema: &str, name: &str) -> String {
+    format!("{}.{}", identifier(schema), identifier(name))
+}
+
+/// The column `name` of each row.
+async fn names(session: &mut Lease<'_>, sql: &str) -> Result<Vec<String>, EngineError> {
+    Ok(session.rows(sql).await?.iter().map(|row| row.text("name").to_owned()).collect())
+}
+
+/// Refuses if the primary lacks one of `roles`.
+async fn check_roles(live: Option<&Postgres>, mut roles: Vec<String>) -> Result<(), EngineError> {
+    let Some(live) = live else { return Ok(()) };
+    let known = live.ask_in("postgres", "SELECT rolname AS name FROM pg_roles").await?;
+    roles.retain(|role| !known.contains(role));
+    if roles.is_empty() {
+        return Ok(());
+    }
+    Err(EngineError::new(
+        DOING,
+        Fault::Refused,
+        format!("the cluster lacks these owners and grantees: {}; create them first", roles.join(", ")),
+    ))
+}
 
 impl Postgres {
-    async fn names(&self, sql: &str, database: Option<&str>, call: Call) -> Result<Vec<String>, EngineError> {
-        let target = self.control.target().clone();
-        let target = if let Some(database) = database { target.in_database(database) } else { target };
-        let rows = target.connect(call).await?.rows(sql).await?;
-        Ok(rows.iter().map(|row| row.text("name").to_owned()).collect())
+    /// Sessions in which no event trigger of the user's fires.
+    fn quietly_in(&self, database: &str) -> Target {
+        let target = compare::exact(self.control.target().clone()).in_database(database);
+        target.with("statement_timeout", "0").with("lock_timeout", "30s").with("session_replication_role", "replica")
     }
 
-    /// Moves a table with its indexes, sequences and partitions to a schema of its own, and cuts what binds it to others. What of the
-    /// database is to be dumped is returned.
-    async fn name_table(&self, part: &Part, table: &str, into: &str, call: Call) -> Result<Vec<String>, EngineError> {
-        let name = format!("{}.{}", identifier(&part.schema), identifier(table));
-        let tables = format!(
-            "SELECT relname::text AS name FROM pg_class WHERE relnamespace = to_regnamespace({}) AND relkind IN ('r', 'p') ORDER BY 1",
-            literal(&identifier(&part.schema))
-        );
-        let there = self.names(&tables, Some(&part.database), call).await?;
-        if !there.iter().any(|other| other == table) {
-            return Err(missing(call.doing, part, &there[..there.len().min(TOLD)]));
+    async fn ask_in(&self, database: &str, sql: &str) -> Result<Vec<String>, EngineError> {
+        names(&mut self.quietly_in(database).connect(Call::new(DOING, SHORT)).await?, sql).await
+    }
+
+    async fn fit_tablespaces(&self, live: &Self, plan: &mut Plan) -> Result<(), EngineError> {
+        let all = "SELECT spcname AS name FROM pg_tablespace";
+        let known = live.ask_in("postgres", all).await?;
+        for gone in self.ask_in(&plan.database, all).await?.iter().filter(|name| !known.contains(name)) {
+            plan.options.push("--no-tablespaces".to_owned());
+            plan.report
+                .left_out
+                .push(format!("tablespace {gone}: the cluster lacks it, so the copy lies in the default tablespace"));
         }
-        let (whole, schema) = (literal(&name), identifier(into));
-        let all = format!("(SELECT {whole}::regclass AS relid UNION SELECT relid FROM pg_partition_tree({whole}))");
-        if into == part.schema {
-            // The whole table, and each of its partitions.
-            let tables = format!(
-                "SELECT format('--table=%I.%I', n.nspname, c.relname) AS name FROM pg_class c \
-                 JOIN pg_namespace n ON n.oid = c.relnamespace JOIN {all} t ON t.relid = c.oid"
-            );
-            return self.names(&tables, Some(&part.database), call).await;
-        }
-        // Each line is a statement.
-        let steps = format!(
-            "SELECT name FROM (SELECT 1 AS step, format('ALTER TABLE %s DROP CONSTRAINT %I', c.conrelid::regclass, c.conname) AS name FROM pg_constraint c \
-             JOIN {all} t ON t.relid = c.conrelid WHERE c.contype = 'f' AND c.conparentid = 0 \
-             UNION ALL SELECT 2, format('DROP TRIGGER %I ON %s', g.tgname, g.tgrelid::regclass) FROM pg_trigger g \
-             JOIN {all} t ON t.relid = g.tgrelid WHERE NOT g.tgisinternal AND g.tgparentid = 0 \
-             UNION ALL SELECT 3, format('ALTER TABLE %s SET SCHEMA {}', relid) FROM {all} t) steps ORDER BY step",
-            schema.replace('%', "%%").replace('\'', "''")
-        );
-        let steps = self.names(&steps, Some(&part.database), call).await?;
-        let owner = format!("SELECT relowner::regrole::text AS name FROM pg_class WHERE oid = {whole}::regclass");
-        let owner = self.names(&owner, Some(&part.database), call).await?.pop().unwrap_or_else(|| "regent".to_owned());
-        let batch = format!(
-            "BEGIN; CREATE SCHEMA {schema} AUTHORIZATION {owner}; GRANT USAGE ON SCHEMA {schema} TO PUBLIC; {}; COMMIT",
-            steps.join("; ")
-        );
-        let target = self.control.target().clone().in_database(&part.database);
-        target.connect(call).await?.run(&batch).await?;
-        Ok(vec![format!("--schema={schema}")])
+        Ok(())
     }
 }

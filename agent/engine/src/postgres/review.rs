@@ -8,10 +8,11 @@ use crate::error::{EngineError, Fault};
 /// for nobody, whatever the cluster's rule is.
 const SQL: &str = "\
     SELECT (SELECT string_agg(datname, ', ' ORDER BY datname) FROM pg_database \
-            WHERE datallowconn AND datcollversion <> pg_database_collation_actual_version(oid)) AS sorted, \
+            WHERE datallowconn AND datconnlimit <> -2 AND datcollversion <> pg_database_collation_actual_version(oid)) AS sorted, \
            (SELECT string_agg(coalesce('database ' || datname, '') || coalesce(' role ' || rolname, ''), ', ') \
             FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = setdatabase LEFT JOIN pg_roles r ON r.oid = setrole \
-            WHERE EXISTS (SELECT FROM unnest(setconfig) one WHERE one ~ '^synchronous_commit=(off|local)$')) AS unwaited";
+            WHERE EXISTS (SELECT FROM unnest(setconfig) one WHERE one ~ '^synchronous_commit=(off|local)$')) AS unwaited, \
+           current_setting('regent.settings_ignored', true) AS ignored";
 
 // === impl Postgres ===
 
@@ -26,6 +27,9 @@ impl Postgres {
                 of = unwaited,
                 "commits wait for no replica, by ALTER DATABASE or ALTER ROLE … SET synchronous_commit: a failover may lose them"
             );
+        }
+        if row.text("ignored") == "on" {
+            return Err(call.error(Fault::SettingsFile, "the server runs without postgresql.conf, which it could not read"));
         }
         match row.text("sorted") {
             "" => Ok(()),

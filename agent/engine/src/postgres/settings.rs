@@ -140,7 +140,7 @@ pub(super) fn leave_out_users(start: &mut Start) {
     start.files.retain(|file| file.path != Path::new(MAIN_FILE));
     // What `initdb` wrote there for this machine; this kind works on every one.
     let memory = "dynamic_shared_memory_type = mmap".to_owned();
-    start.files.push(file(MAIN_FILE, main_lines([memory]).join("\n") + "\n"));
+    start.files.push(file(MAIN_FILE, main_lines([memory, "regent.settings_ignored = on".to_owned()]).join("\n") + "\n"));
 }
 
 /// Whether the server ended because of an error in its settings files.

@@ -9,6 +9,7 @@ use regent_supervisor::protocol::{Ask, Done, Job};
 
 use super::directory::ask;
 use super::session::{Call, Lease, Target};
+use crate::alone::COPIED_TABLESPACES;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 
@@ -65,10 +66,19 @@ async fn is_known(host: &dyn Host) -> Result<bool, EngineError> {
     Ok(matches!(hello, Done::Hello(hello) if hello.expects_spaces))
 }
 
+/// What `pg_basebackup` is told so that the tablespaces land inside `copy`, each below its original path.
+pub(super) fn into_copy(dirs: &[PathBuf], copy: &Path) -> Vec<String> {
+    dirs.iter().map(|dir| map(dir, &copy.join(COPIED_TABLESPACES).join(dir.strip_prefix("/").unwrap_or(dir)))).collect()
+}
+
 fn mapping(dir: &Path) -> String {
+    map(dir, &dir.join(homes::NEW))
+}
+
+fn map(dir: &Path, to: &Path) -> String {
     // An equals sign ends the first name.
     let written = |path: &Path| path.display().to_string().replace('=', "\\=");
-    format!("--tablespace-mapping={}={}", written(dir), written(&dir.join(homes::NEW)))
+    format!("--tablespace-mapping={}={}", written(dir), written(to))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use regent_supervisor::protocol::{Ask, Tool};
 
 use super::directory::{ask, run_tool};
 use super::session::{Call, identifier};
-use super::{Postgres, hba, settings};
+use super::{Postgres, hba, settings, subscriptions};
 use crate::Engine as _;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
@@ -20,6 +20,10 @@ const DOING: &str = "upgrade the data";
 const SHORT: Duration = Duration::from_secs(60);
 /// Linking and dumping definitions takes minutes; with very many tables, longer.
 const LONG: Duration = Duration::from_secs(24 * 3600);
+
+/// For the servers that `pg_upgrade` starts. Before version 17 they would consume the live cluster's subscriptions.
+const QUIET: &str = "-c archive_mode=off -c max_logical_replication_workers=0 -c cron.launch_active_jobs=off \
+    -c dynamic_shared_memory_type=mmap -c logging_collector=off";
 
 /// Columns have other names before version 17, and before 16 there are no rules of ICU.
 const LINEAGE: &str = "\
@@ -53,6 +57,7 @@ impl Successor for Postgres {
     async fn part(&self, deadline: Duration) -> Result<Lineage, EngineError> {
         self.promote(&SyncRule::none(), deadline).await?;
         self.in_each_database(Call::new(DOING, deadline), FOREIGN_OPTIONS).await?;
+        let carried = self.carried(Call::new(DOING, deadline)).await?;
         let mut session = self.control.lock(Call::new(DOING, deadline)).await?;
         // The tool refuses data with slots, and nobody reads from these.
         session.run("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active").await?;
@@ -77,7 +82,7 @@ impl Successor for Postgres {
         initdb.extend(row.optional("locale").filter(|_| !option.is_empty()).map(|locale| format!("{option}={locale}")));
         initdb.extend(row.optional("rules").map(|rules| format!("--icu-rules={rules}")));
         initdb.push(if row.text("checksums") == "on" { "--data-checksums" } else { "--no-data-checksums" }.to_owned());
-        Ok(Lineage { superuser: row.text("superuser").to_owned(), initdb })
+        Ok(Lineage { superuser: row.text("superuser").to_owned(), initdb, carried })
     }
 
     async fn unlock(&self, host: &dyn Host) -> Result<(), EngineError> {
@@ -114,13 +119,17 @@ impl Successor for Postgres {
                 ["--old-options", "--new-options"].map(|option| format!("{option}=-c shared_preload_libraries='{quoted}'")),
             );
         }
-        // It starts the old data once more.
-        args.push("--old-options=-c archive_mode=off".to_owned());
+        args.extend(["--old-options", "--new-options"].map(|option| format!("{option}={QUIET}")));
         run_tool(host, DOING, Tool::PgUpgrade, args, Vec::new(), Vec::new(), LONG).await.map(drop)
     }
 
-    async fn look_around(&self, deadline: Duration) -> Result<(), EngineError> {
+    async fn look_around(&self, lineage: &Lineage, deadline: Duration) -> Result<(), EngineError> {
         self.promote(&SyncRule::none(), deadline).await?;
+        for same in lineage.carried.chunk_by(|one, other| one.0 == other.0) {
+            let target = self.control.target().clone().in_database(&same[0].0).with("session_replication_role", "replica");
+            let batch: Vec<&str> = same.iter().map(|(_, statement)| statement.as_str()).collect();
+            target.connect(Call::new("restore the subscriptions", deadline)).await?.run(&batch.join("; ")).await?;
+        }
         self.sort_anew(Call::new("sort texts anew", deadline)).await?;
         // Before version 18 none come along, and without any the first queries read whole tables.
         self.in_each_database(Call::new("gather statistics", deadline), "SET default_statistics_target = 1; ANALYZE").await
@@ -128,6 +137,21 @@ impl Successor for Postgres {
 }
 
 impl Postgres {
+    /// See [`Lineage::carried`]. Also drops invalid databases, which `pg_upgrade` refuses and nobody can read.
+    async fn carried(&self, call: Call) -> Result<Vec<(String, String)>, EngineError> {
+        let mut session = self.control.lock(call).await?;
+        for row in session.rows("SELECT datname FROM pg_database WHERE datconnlimit = -2").await? {
+            session.run(&format!("DROP DATABASE {}", identifier(row.text("datname")))).await?;
+        }
+        let mut carried = Vec::new();
+        for database in self.databases(call).await? {
+            let target = self.control.target().clone().in_database(&database);
+            let statements = subscriptions::statements(&mut target.connect(call).await?).await?;
+            carried.extend(statements.into_iter().map(|statement| (database.clone(), statement)));
+        }
+        Ok(carried)
+    }
+
     /// In another image indexes on texts may miss rows, and unique ones let doubles in.
     async fn sort_anew(&self, call: Call) -> Result<(), EngineError> {
         for database in self.databases(call).await? {

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use regent_core::verify::{Key, Look, Piece, Seen, Table, Tables, Until};
 
-use super::literals::{Column, compare};
 use super::{STATEMENT, micros};
 use crate::error::{EngineError, Fault};
+use crate::my_column::{Column, Columns, DIGEST_VERSION, compare};
 use crate::my_session::{Call, Kept, Row, Session, SqlError, Target, identifier, literal};
 
 /// Of the server, or of Regent: each server has its own.
@@ -35,7 +35,7 @@ pub(super) struct Family {
 /// What must be known of a table to read it.
 struct Layout {
     from: String,
-    columns: Vec<Column>,
+    columns: Columns,
     /// The columns of each key that has no NULL, its name first; the best one first.
     keys: Vec<(String, Vec<String>)>,
     bytes: u64,
@@ -115,6 +115,7 @@ impl Family {
             Err(Absent::Failed(failed)) => return Err(failed.into()),
         };
         let position = session.row(&call, &format!("SELECT {} AS position", self.position)).await?;
+        look.digest_version = DIGEST_VERSION;
         look.position = position.map(|row| row.text("position").replace('\n', "")).unwrap_or_default();
         Ok(look)
     }
@@ -160,7 +161,7 @@ impl Layout {
         let named = format!("TABLE_SCHEMA = {} AND TABLE_NAME = {}", literal(&table.schema), literal(&table.name));
         let sql = format!(
             "SELECT TABLE_TYPE, ENGINE, DATA_LENGTH FROM information_schema.TABLES WHERE {named}; \
-             SELECT COLUMN_NAME, DATA_TYPE, CHARACTER_SET_NAME, GENERATION_EXPRESSION FROM information_schema.COLUMNS \
+             SELECT COLUMN_NAME, DATA_TYPE, CHARACTER_SET_NAME, GENERATION_EXPRESSION, EXTRA FROM information_schema.COLUMNS \
              WHERE {named} ORDER BY ORDINAL_POSITION; \
              SELECT * FROM information_schema.STATISTICS WHERE {named} ORDER BY NON_UNIQUE, INDEX_NAME, SEQ_IN_INDEX"
         );
@@ -175,9 +176,11 @@ impl Layout {
             engine if LOCKING.contains(&engine) => LOCKED_MAX,
             other => return Err(Absent::Cannot(format!("is a table of {other}"))),
         };
-        let columns: Vec<Column> = rows.iter().filter(|row| row.has("DATA_TYPE")).filter_map(Column::read).collect();
-        let from = format!("{}.{}", identifier(&table.schema), identifier(&table.name));
-        let keys = keys(&rows, &columns);
+        let mut columns = Columns::read(about.text("TABLE_TYPE"), rows.iter().filter(|row| row.has("DATA_TYPE")));
+        // A replica may compute them again, in another time zone.
+        columns.all.retain(|column| !column.is_generated);
+        let from = columns.source(&table.schema, &table.name);
+        let keys = keys(&rows, &columns.all);
         Ok(Self { from, columns, keys, bytes: about.number("DATA_LENGTH").unwrap_or_default(), whole_max })
     }
 
@@ -199,7 +202,7 @@ impl Layout {
     }
 
     fn column(&self, name: &str) -> Result<&Column, Absent> {
-        self.columns.iter().find(|column| column.name == name).ok_or(Absent::Seen(Seen::Gone))
+        self.columns.all.iter().find(|column| column.name == name).ok_or(Absent::Seen(Seen::Gone))
     }
 
     /// Rows behind a key, or up to it.
@@ -240,15 +243,9 @@ impl Layout {
         Ok(row.map(values))
     }
 
-    /// Count and sum of the rows' hashes. `MD5` is not in every server.
+    /// Count and sum of the rows' hashes.
     async fn hash(&self, session: &mut Session, call: &Call, condition: &str) -> Result<Seen, Absent> {
-        let values: Vec<String> = self.columns.iter().map(Column::digest).collect();
-        let sql = format!(
-            "SELECT COUNT(*) AS found, SUM(CAST(CONV(LEFT(SHA2(CONCAT_WS(',', {}), 256), 15), 16, 10) AS UNSIGNED)) AS digest \
-             FROM {} WHERE {condition}",
-            values.join(", "),
-            self.from
-        );
+        let sql = format!("SELECT {} FROM {} WHERE {condition}", self.columns.digest(), self.from);
         let row = session.row(call, &sql).await.map_err(Absent::Failed)?.unwrap_or_default();
         Ok(Seen::Rows { rows: row.number("found").unwrap_or_default(), digest: row.text("digest").to_owned() })
     }

@@ -74,6 +74,10 @@ impl Contents for Mariadb {
         Ok(())
     }
 
+    fn digest_version(&self) -> u8 {
+        crate::my_column::DIGEST_VERSION
+    }
+
     fn disconnect(&self) {
         self.0.disconnect();
     }

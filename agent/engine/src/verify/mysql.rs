@@ -70,6 +70,10 @@ impl Contents for Mysql {
         Ok(())
     }
 
+    fn digest_version(&self) -> u8 {
+        crate::my_column::DIGEST_VERSION
+    }
+
     fn disconnect(&self) {
         self.0.disconnect();
     }

@@ -75,6 +75,7 @@ impl Environment {
                 run_dir: self.run_dir.clone(),
                 port: self.port,
                 admin_port: self.admin_port,
+                sandbox: Default::default(),
                 listen: None,
                 admin_password_file: secret("admin"),
                 replication_password_file: secret("replication"),

@@ -1,10 +1,11 @@
 //! One turn: what the note's stage, and the look at both servers, ask for.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use regent_core::logical::{Note, Stage, Step, Voucher, distance, next_step, unready};
-use regent_engine::postgres::{Logical, Survey};
+use regent_engine::postgres::{Compared, Logical, Survey};
 use regent_engine::{Engine, EngineError, Fault, Finding, Place};
 
 use super::rest::Rest;
@@ -20,6 +21,8 @@ pub(super) struct Mover {
     /// A tool may be running for it.
     pub(super) is_copying: bool,
     rest: Rest,
+    /// By database, for the copies that this primary has now.
+    compared: BTreeMap<String, Compared>,
 }
 
 /// How the copies are while the old server takes the writes.
@@ -27,6 +30,8 @@ pub(super) enum Standing {
     Due(Step),
     /// The subscription of this database has; why, for people.
     Stopped(String, String),
+    /// This database is not yet known to equal the source; why, for people.
+    Unverified(String, String),
     /// What a take-over would wait for.
     Waits(String),
     /// How far behind they are.
@@ -38,11 +43,27 @@ fn refusals(survey: &Survey) -> Option<String> {
     (!all.is_empty()).then(|| all.join(". "))
 }
 
+/// Why a copy does not count as equal to its source.
+fn unverified(database: &str, compared: Option<&Compared>) -> Option<String> {
+    match compared {
+        Some(Compared { is_complete: true, .. }) => None,
+        Some(Compared { difference: Some(what), .. }) => {
+            Some(format!("the copy of {database} differs from the old server in {what}"))
+        }
+        _ => Some(format!("the copy of {database} is being compared with the old server")),
+    }
+}
+
 // === impl Mover ===
 
 impl Mover {
     pub(super) fn new(engine: &Arc<dyn Engine>, place: Place) -> Self {
-        Self { engine: Arc::clone(engine), place, is_copying: false, rest: Rest::default() }
+        Self { engine: Arc::clone(engine), place, is_copying: false, rest: Rest::default(), compared: BTreeMap::new() }
+    }
+
+    /// Another primary may replace the copies.
+    pub(super) fn forget_comparisons(&mut self) {
+        self.compared.clear();
     }
 
     pub(super) fn address(&self) -> String {
@@ -117,6 +138,11 @@ impl Mover {
         for database in note.copies.keys() {
             logical.fill_views(database).await?;
         }
+        for database in note.copies.keys() {
+            if let Some(why) = unverified(database, self.compared.get(database)) {
+                return Ok(Standing::Unverified(database.clone(), why));
+            }
+        }
         Ok(Standing::Follows(distance(&survey.seen)))
     }
 
@@ -151,6 +177,18 @@ impl Mover {
                 tracing::info!(%step, "Moving in");
                 return self.take(shared, logical, note, step).await.map(|()| Duration::ZERO);
             }
+            Standing::Unverified(..) if self.rest.lasts() => return logical.confirm().await.map(|()| SOON),
+            Standing::Unverified(database, why) => {
+                say(&why);
+                let compared = self.compared.entry(database.clone()).or_default();
+                let result = logical.compare(&database, compared).await;
+                // Each attempt may hold up the writers of a table.
+                if result.is_err() || compared.difference.is_some() {
+                    self.rest.begin();
+                }
+                result?;
+                (unverified(&database, Some(compared)).unwrap_or(why), Duration::ZERO)
+            }
             Standing::Waits(what) => (what, SOON),
             Standing::Follows(distance) => {
                 self.rest = Rest::default();
@@ -165,6 +203,7 @@ impl Mover {
     /// The note names a database before anything is done to it, and until nothing of it is left.
     async fn take(&mut self, shared: &Shared, logical: &Logical, note: &Note, step: Step) -> Result<(), EngineError> {
         let (Step::GiveUp(database, _) | Step::Remove(database) | Step::Copy(database)) = &step;
+        self.compared.remove(database);
         let mut next = note.clone();
         next.copies.insert(database.clone(), None);
         let claimed = logical.swap(note, next.clone()).await?;

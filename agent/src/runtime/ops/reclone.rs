@@ -40,9 +40,7 @@ impl Operator {
             true => Some(self.donor_outside((donor_host.as_str(), port)).await?),
             false => None,
         };
-        if let Some(outside) = &outside {
-            outside.check_copy().await?;
-        }
+
         if rewind && let Err(error) = self.engine.prepare_stop(PREPARE_REWIND).await {
             // Only a server that stopped in time, and so cleanly, can be rewound.
             tracing::debug!(%error, "The server is stopped unprepared");

@@ -4,6 +4,7 @@ use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use regent_core::MemberId;
 use regent_core::verify::{Look, Piece, Question, Reply};
 use regent_engine::{Contents, EngineError, Fault};
 use tokio::time::{Instant, sleep};
@@ -44,7 +45,8 @@ impl Verifying {
                 Ok(tables) => Reply::Tables(tables),
                 Err(error) => refusal(&error),
             },
-            Question::Look { piece, settled, reach } => self.look_for(contents.as_ref(), &piece, settled, reach).await,
+            Question::Look { digest_version, .. } if digest_version != contents.digest_version() => other_digest(me),
+            Question::Look { piece, settled, reach, .. } => self.look_for(contents.as_ref(), &piece, settled, reach).await,
         }
     }
 
@@ -66,6 +68,10 @@ impl Verifying {
         self.budget.lock().unwrap_or_else(PoisonError::into_inner).spent(clock::now().raw, took);
         reply
     }
+}
+
+pub(super) fn other_digest(member: MemberId) -> Reply {
+    Reply::Not(format!("{member} runs a release with another checksum: the comparison goes on when both are upgraded"))
 }
 
 /// Some milliseconds more, so that several replicas do not come at once, again and again.

@@ -16,7 +16,7 @@ use regent_engine::{Contents, Engine};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::answers::{ANSWER, TABLES, has_applied, look};
+use super::answers::{ANSWER, TABLES, has_applied, look, other_digest};
 use super::file::{Kept, KeptFile};
 use crate::clock;
 use crate::runtime::{Event, Shared};
@@ -193,7 +193,7 @@ impl Driver {
                     reply => told(reply),
                 }
             }
-            Ask::Primary { piece, settled } => told(self.question(primary, Question::Look { piece, settled, reach: None }).await),
+            Ask::Primary { piece, settled } => told(self.question(primary, self.look_at(piece, settled, None)).await),
             Ask::Own { piece, reach } => match has_applied(self.contents.as_ref(), &reach, REACH).await {
                 Ok(()) => told(look(self.contents.as_ref(), &piece).await.0),
                 Err(reply) => told(reply),
@@ -203,9 +203,16 @@ impl Driver {
         }
     }
 
+    fn look_at(&self, piece: Piece, settled: bool, reach: Option<String>) -> Question {
+        Question::Look { piece, settled, reach, digest_version: self.contents.digest_version() }
+    }
+
     async fn question(&self, to: MemberId, question: Question) -> Reply {
         match self.shared.consensus().call(to, PeerRequest::Verify(Box::new(question)), CALL).await {
-            Ok(PeerReply::Verify(reply)) => *reply,
+            Ok(PeerReply::Verify(reply)) => match *reply {
+                Reply::Look(look) if look.digest_version != self.contents.digest_version() => other_digest(to),
+                reply => reply,
+            },
             Ok(other) => Reply::Not(format!("{to} answered {other:?}")),
             Err(CallError::Refused { reason, .. }) if reason.contains("unknown variant") => {
                 Reply::Not(format!("{to} runs an older release, which cannot compare: upgrade it"))
@@ -221,7 +228,7 @@ impl Driver {
         let mut seen = Vec::new();
         for member in members.into_iter().filter(|member| *member != me && *member != primary) {
             for _ in 0..OTHERS {
-                let question = Question::Look { piece: piece.clone(), settled: false, reach: Some(reach.to_owned()) };
+                let question = self.look_at(piece.clone(), false, Some(reach.to_owned()));
                 match self.question(member, question).await {
                     Reply::Look(look) => seen.push((member, look.seen)),
                     Reply::Later { ms } => {

@@ -67,7 +67,9 @@ impl Soak<'_> {
 
     async fn ask(&self, at: Timestamp) -> Result<(bool, String)> {
         let settings = self.cluster.settings_file(self.cluster.databases().next().context("a member")?.id)?;
-        regent(self.cluster, &settings, &["restore", "--dry-run", &format!("--at={at}")]).await
+        // The dry run itself fails on a member that has data. It prints a plan only if the backups reach that time.
+        let (_, said) = regent(self.cluster, &settings, &["restore", "--dry-run", &format!("--at={at}")]).await?;
+        Ok((said.contains("To be restored"), said))
     }
 
     /// As the primary's server does it in the end, whoever still wants it.

@@ -49,7 +49,7 @@ pub(super) struct Facts {
     pub(super) resorted: Vec<String>,
     pub(super) without_password: Vec<String>,
     pub(super) extensions: Vec<String>,
-    /// Unlogged tables that have rows, or had some.
+    /// Unlogged tables that have rows, or had some, and unlogged sequences that no unlogged table owns.
     pub(super) unlogged: Vec<String>,
     /// Rules for clients that are more than a password.
     pub(super) rules: Vec<String>,
@@ -78,7 +78,8 @@ const RESORTED: &str = "SELECT datname::text AS name FROM pg_database \
     WHERE datcollversion IS DISTINCT FROM pg_database_collation_actual_version(oid) AND datcollversion IS NOT NULL";
 
 const UNLOGGED: &str = "SELECT format('%s.%s', current_database(), oid::regclass) AS name FROM pg_class \
-    WHERE relpersistence = 'u' AND relkind = 'r' AND pg_relation_size(oid) > 0";
+    WHERE relpersistence = 'u' AND CASE relkind WHEN 'r' THEN pg_relation_size(oid) > 0 WHEN 'S' THEN NOT EXISTS ( \
+    SELECT FROM pg_depend d JOIN pg_class t ON t.oid = refobjid WHERE classid = t.tableoid AND objid = pg_class.oid AND t.relpersistence = 'u') END";
 
 const FOLLOWERS: &str = "SELECT coalesce(nullif(application_name, ''), usename::text) || coalesce(' from ' || client_addr::text, '') AS name FROM pg_stat_replication";
 
@@ -120,8 +121,11 @@ impl Facts {
             return Err(call.error(Fault::Refused, detail));
         }
         let position = position(&mut session).await;
-        let databases =
-            names(&mut session, "SELECT datname::text AS name FROM pg_database WHERE datallowconn AND NOT datistemplate").await?;
+        let databases = names(
+            &mut session,
+            "SELECT datname::text AS name FROM pg_database WHERE datallowconn AND datconnlimit <> -2 AND NOT datistemplate",
+        )
+        .await?;
         let mut settings = pairs(&mut session, WRITTEN).await?;
         settings.extend(pairs(&mut session, ON_COMMAND_LINE).await?);
         let slots = "SELECT slot_name::text AS name FROM pg_replication_slots WHERE NOT temporary AND slot_type = ";

@@ -84,7 +84,7 @@ pub(in crate::postgres) async fn examine(
     for database in &facts.databases {
         let target = target.clone().in_database(database);
         let mut session = target.connect(call).await?;
-        let found = "SELECT format('%s.%s', current_database(), relname) AS name, 'table' AS kind FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r' \
+        let found = "SELECT format('%s.%s', current_database(), relname) AS name, 'table' AS kind FROM pg_class WHERE relpersistence = 'u' AND relkind IN ('r', 'S') \
              UNION ALL SELECT subname::text, 'subscription' FROM pg_subscription WHERE subenabled \
              AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
         for row in session.rows(found).await? {
@@ -147,7 +147,7 @@ fn judge(facts: &Facts, links: &Links, members: &[MemberId]) -> Vec<Finding> {
             "standbys of its own: what restarts or replaces this server takes the take-over for a crash, and promotes one of them",
             "pause that (Patroni, repmgr, Pacemaker) before the take-over, and stop these standbys after it",
         ),
-        about(false, &links.unlogged, "unlogged tables come without their rows", "ALTER TABLE … SET LOGGED where they matter"),
+        about(false, &links.unlogged, "unlogged tables and sequences come without their contents", "ALTER TABLE … SET LOGGED where they matter"),
         about(
             false,
             &facts.logical_slots,

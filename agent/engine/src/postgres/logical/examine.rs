@@ -29,7 +29,7 @@ pub(super) const DATABASES: &str = "SELECT datname::text AS name, datallowconn::
      || CASE j ->> 'datlocprovider' WHEN 'b' THEN format('builtin BUILTIN_LOCALE %L', j ->> 'datlocale') \
      WHEN 'i' THEN format('icu ICU_LOCALE %L', coalesce(j ->> 'datlocale', j ->> 'daticulocale')) \
      || coalesce(' ICU_RULES ' || quote_literal(j ->> 'daticurules'), '') ELSE 'libc' END AS locale \
-     FROM pg_database d, to_jsonb(d) j WHERE (datallowconn OR NOT datistemplate) \
+     FROM pg_database d, to_jsonb(d) j WHERE (datallowconn OR NOT datistemplate) AND datconnlimit <> -2 \
      AND datname !~ '^(template1|rdsadmin|cloudsqladmin|alloydbadmin|alloydbmetadata|azure_maintenance|azure_sys|_aiven|_dodb)$' ORDER BY 1";
 
 /// What people have said, and any session may say otherwise.
@@ -122,6 +122,8 @@ impl Logical {
         for row in session.rows(&traits::question()).await? {
             database.traits.push((row.parse("kind").unwrap_or_default(), format!("{}: {}", database.name, row.text("name"))));
         }
+        database.incomparable =
+            traits::incomparable(&mut session).await?.iter().map(|name| format!("{}: {name}", database.name)).collect();
         database.definitions = session.row(&definitions::print(&self.name)).await?.text("print").to_owned();
         database.behind = self.behind(&mut session).await?;
         let marks = format!("{}.marks", self.name);

@@ -41,6 +41,8 @@ pub(super) struct Database {
     pub(super) is_owned: bool,
     /// What was found by [`traits::question`]: which of them, and the thing's name.
     pub(super) traits: Vec<(usize, String)>,
+    /// See [`traits::incomparable`].
+    pub(super) incomparable: Vec<String>,
     pub(super) definitions: String,
     pub(super) behind: Option<u64>,
     pub(super) last_mark: Option<u64>,
@@ -134,6 +136,11 @@ pub(super) fn there(server: &Server, databases: &[Database]) -> Vec<Finding> {
     let those =
         |is: fn(&Database) -> bool| databases.iter().filter(|one| is(one)).map(|one| one.name.clone()).collect::<Vec<_>>();
     let lists = [
+        (
+            databases.iter().flat_map(|one| one.incomparable.clone()).collect(),
+            "columns without an equality operator in tables with REPLICA IDENTITY FULL, whose updates no subscriber can apply",
+            "ALTER TABLE … ADD PRIMARY KEY",
+        ),
         (
             server.others_slots.clone(),
             "another cluster moves in, by the slots",

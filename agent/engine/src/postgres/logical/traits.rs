@@ -1,6 +1,8 @@
 //! What a database may hold that logical replication does not bring along, or not as it is.
 
-use super::definitions::{IDENTIFIED, LOGGED, named};
+use super::super::session::Lease;
+use super::definitions::{IDENTIFIED, LOGGED, named, relations};
+use crate::error::EngineError;
 use crate::examine::Finding;
 
 /// Something that a database may hold: whether that refuses, what it is, the remedy, and the query for its names.
@@ -69,6 +71,24 @@ const TRAITS: &[Trait] = &[
 pub(super) fn question() -> String {
     let one = |(kind, (.., names)): (usize, &Trait)| format!("SELECT '{kind}' AS kind, name FROM ({}) found", names());
     TRAITS.iter().enumerate().map(one).collect::<Vec<_>>().join(" UNION ALL ")
+}
+
+/// Columns that a subscriber must compare to find a row, and cannot. The server itself is asked about each type.
+pub(super) async fn incomparable(session: &mut Lease<'_>) -> Result<Vec<String>, EngineError> {
+    let types = format!(
+        "SELECT atttypid::regtype AS type, string_agg(format('%s.%I', attrelid::regclass, attname), ', ') AS columns FROM pg_attribute \
+         WHERE attnum > 0 AND NOT attisdropped AND attgenerated = '' AND attrelid IN (SELECT c.oid FROM {} AND {LOGGED} AND c.relreplident = 'f' \
+         AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary AND indimmediate)) GROUP BY 1",
+        relations()
+    );
+    let mut found = Vec::new();
+    for row in session.rows(&types).await? {
+        match session.run(&format!("SELECT DISTINCT NULL::{} WHERE false", row.text("type"))).await {
+            Err(error) if error.detail.ends_with("(42883)") => found.push(row.text("columns").to_owned()),
+            other => other?,
+        }
+    }
+    Ok(found)
 }
 
 /// One for each kind among the answers.

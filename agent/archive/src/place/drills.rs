@@ -1,0 +1,46 @@
+//! Outcomes of restore drills. They lie in the repository, so every member sees them, also after a failover.
+
+use regent_core::backup::Drill;
+
+use super::Place;
+use crate::error::Error;
+use crate::layout::name;
+
+/// How many outcomes are kept.
+const KEPT: usize = 100;
+
+impl Place {
+    /// Stores an outcome, and deletes the oldest ones.
+    ///
+    /// # Errors
+    /// The repository refuses the upload, or is unreachable.
+    pub async fn record_drill(&self, drill: &Drill) -> Result<(), Error> {
+        let numbers = self.drill_numbers().await?;
+        // The new one sorts last even if this machine's clock is behind.
+        let number = numbers.last().map_or(0, |last| last.saturating_add(1)).max(drill.at_ms);
+        self.store.put_json(&name::drill(number), drill).await?;
+        for old in numbers.iter().rev().skip(KEPT) {
+            if let Err(error) = self.store.delete(&name::drill(*old)).await {
+                tracing::debug!(%error, "Cannot delete the outcome of an old restore drill");
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// The latest outcome.
+    ///
+    /// # Errors
+    /// The repository cannot be read.
+    pub async fn last_drill(&self) -> Result<Option<Drill>, Error> {
+        match self.drill_numbers().await?.last() {
+            Some(number) => self.store.find_json(&name::drill(*number)).await,
+            None => Ok(None),
+        }
+    }
+
+    async fn drill_numbers(&self) -> Result<Vec<u64>, Error> {
+        let names = self.store.list(name::DRILLS, None).await?;
+        Ok(names.iter().filter_map(|(name, _)| name.strip_suffix(".json")?.parse().ok()).collect())
+    }
+}

@@ -1,0 +1,188 @@
+//! Edits of a local copy of the WAL before a temporary server replays it. The repository is never changed. Blocks.
+//!
+//! An edit keeps the length of its record and renews the checksum, so every LSN stays the same.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::error::Error;
+use crate::files::{segment, segment_size};
+use crate::wal::{self, Stop, Walk};
+
+/// Record types: the resource manager, and the high bits of `xl_info`.
+const NOOP: (u8, u8) = (0, 0x20);
+const DROP_DATABASE: (u8, u8) = (4, 0x20);
+const CREATE_TABLESPACE: (u8, u8) = (5, 0x00);
+const DROP_TABLESPACE: (u8, u8) = (5, 0x10);
+/// Offsets in `XLogRecord`.
+const XID: usize = 4;
+const INFO: usize = 16;
+const MANAGER: usize = 17;
+const CHECKSUM: usize = 20;
+const HEADER: usize = 24;
+const CRC32C: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISCSI);
+
+/// Makes each `CREATE TABLESPACE` in `folder` create its directory inside the data directory. Returns the original locations by OID.
+///
+/// # Errors
+/// A segment cannot be read or written.
+pub fn relocate_tablespaces(folder: &Path) -> Result<BTreeMap<u32, PathBuf>, Error> {
+    let segments = Segments::in_folder(folder)?;
+    let mut found = Vec::new();
+    segments.scan(|lsn, head| found.extend((kind(head) == CREATE_TABLESPACE).then(|| (lsn, word(head, 0)))))?;
+    let mut locations = BTreeMap::new();
+    for place in found {
+        segments.edit(place, |record| {
+            let Some((oid, path)) = wal::main_data(record).and_then(|at| record.get_mut(at..)?.split_at_mut_checked(4)) else {
+                return;
+            };
+            let text = path.split(|byte| *byte == 0).next().filter(|text| !text.is_empty());
+            locations.extend(text.map(|text| (word(oid, 0), PathBuf::from(OsStr::from_bytes(text)))));
+            path.fill(0);
+        })?;
+    }
+    Ok(locations)
+}
+
+/// Cancels each `DROP DATABASE` and `DROP TABLESPACE` from the LSN `from` on whose transaction does not end in `folder`.
+///
+/// Both delete their files before they commit. Replay would delete them although the recovery target excludes the transaction.
+pub(crate) fn cancel_uncommitted_drops(folder: &Path, from: u64) -> Result<(), Error> {
+    let segments = Segments::in_folder(folder)?;
+    let mut open = Vec::new();
+    segments.scan(|lsn, head| {
+        let xid = word(head, XID);
+        // `ALTER DATABASE … SET TABLESPACE` deletes the old files after its commit, without a transaction ID.
+        if [DROP_DATABASE, DROP_TABLESPACE].contains(&kind(head)) && xid != 0 && lsn >= from {
+            open.push((xid, (lsn, word(head, 0))));
+        } else if wal::ends(lsn, head).is_some() {
+            open.retain(|(dropping, _)| *dropping != xid);
+        }
+    })?;
+    open.into_iter().try_for_each(|(_, place)| segments.edit(place, |record| (record[MANAGER], record[INFO]) = NOOP))
+}
+
+/// The segments that a server reads: of each number the one on the newest timeline.
+struct Segments {
+    size: u64,
+    files: BTreeMap<u64, PathBuf>,
+}
+
+impl Segments {
+    fn in_folder(folder: &Path) -> Result<Self, Error> {
+        let listed = fs::read_dir(folder).and_then(|all| all.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>());
+        let names = listed.map_err(Error::local("read", folder))?.into_iter().filter_map(|name| name.into_string().ok());
+        let mut names: Vec<String> = names.filter(|name| name.len() == 24).collect();
+        names.sort_unstable();
+        // A preallocated segment has no header yet.
+        let Some(size) = names.iter().find_map(|name| segment_size(&folder.join(name)).ok()) else {
+            return Ok(Self { size: 0, files: BTreeMap::new() });
+        };
+        Ok(Self { size, files: names.iter().filter_map(|name| Some((segment(name, size)?.1, folder.join(name)))).collect() })
+    }
+
+    fn scan(&self, mut see: impl FnMut(u64, &[u8])) -> Result<(), Error> {
+        let mut next: Option<(u64, Walk)> = None;
+        for (number, path) in &self.files {
+            let continued = next.take().filter(|(expected, _)| expected == number);
+            let mut walk = continued.map_or_else(|| Walk::new(self.size, number * self.size), |(_, walk)| walk);
+            let stop = walk.visit(&fs::read(path).map_err(Error::local("read", path))?, &mut |lsn, head| {
+                see(lsn, head);
+                true
+            });
+            next = (stop == Stop::Bytes).then_some((number + 1, walk));
+        }
+        Ok(())
+    }
+
+    /// Changes a record that [`Segments::scan`] has seen. A torn record stays as it is, because no server replays it.
+    fn edit(&self, (lsn, length): (u64, u32), change: impl FnOnce(&mut [u8])) -> Result<(), Error> {
+        let (mut record, mut parts) = (Vec::new(), Vec::new());
+        for (lsn, length) in wal::fragments(self.size, lsn, length.into()) {
+            let (path, offset, range) = (&self.files[&(lsn / self.size)], lsn % self.size, record.len()..record.len() + length);
+            let file = File::options().read(true).write(true).open(path).map_err(Error::local("open", path))?;
+            record.resize(range.end, 0);
+            file.read_exact_at(&mut record[range.clone()], offset).map_err(Error::local("read", path))?;
+            parts.push((path, file, offset, range));
+        }
+        if checksum(&record) != word(&record, CHECKSUM) {
+            return Ok(());
+        }
+        change(&mut record);
+        let renewed = checksum(&record);
+        record[CHECKSUM..HEADER].copy_from_slice(&renewed.to_le_bytes());
+        parts.into_iter().try_for_each(|(path, file, offset, range)| {
+            file.write_all_at(&record[range], offset).and_then(|()| file.sync_data()).map_err(Error::local("write", path))
+        })
+    }
+}
+
+fn kind(head: &[u8]) -> (u8, u8) {
+    (head[MANAGER], head[INFO] & 0xf0)
+}
+
+fn word(bytes: &[u8], at: usize) -> u32 {
+    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
+}
+
+fn checksum(record: &[u8]) -> u32 {
+    CRC32C.checksum(&[&record[HEADER..], &record[..CHECKSUM]].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SIZE: u64 = 1 << 20;
+
+    fn record((manager, info): (u8, u8), data: &[u8]) -> Vec<u8> {
+        let mut record = [&[0; HEADER][..], &[255, data.len() as u8], data].concat();
+        let length = record.len() as u32;
+        record[..4].copy_from_slice(&length.to_le_bytes());
+        (record[MANAGER], record[INFO]) = (manager, info);
+        let sum = checksum(&record);
+        record[CHECKSUM..HEADER].copy_from_slice(&sum.to_le_bytes());
+        record
+    }
+
+    /// Two segments in which the last `before` bytes of the first one begin `last`.
+    fn segments(last: &[u8], before: usize) -> Vec<u8> {
+        let mut wal = vec![0; 2 * SIZE as usize];
+        let filler = record(NOOP, &vec![0; SIZE as usize - 40 - 127 * 24 - 26 - before]);
+        for (start, record) in [(0, &filler[..]), (SIZE - before as u64, last)] {
+            let mut rest = record;
+            for (lsn, length) in wal::fragments(SIZE, start, record.len() as u64) {
+                let page = lsn as usize / 8192 * 8192;
+                if lsn % 8192 <= 40 {
+                    wal[page + 2] = u8::from(rest.len() < record.len());
+                    wal[page + 8..][..8].copy_from_slice(&(page as u64).to_le_bytes());
+                    wal[page + 16..][..4].copy_from_slice(&(rest.len() as u32).to_le_bytes());
+                }
+                wal[lsn as usize..][..length].copy_from_slice(&rest[..length]);
+                rest = &rest[length..];
+            }
+        }
+        wal[32..36].copy_from_slice(&(SIZE as u32).to_le_bytes());
+        wal
+    }
+
+    #[test]
+    fn a_record_is_relocated_wherever_the_end_of_a_segment_splits_it() {
+        let create = |path: &[u8]| record(CREATE_TABLESPACE, &[&16_400_u32.to_le_bytes(), path].concat());
+        for before in [8, 16, 24, 32, 40] {
+            let folder = tempfile::tempdir().expect("a folder");
+            let files = [0, 1].map(|number| folder.path().join(format!("00000001{number:016X}")));
+            for (file, bytes) in files.iter().zip(segments(&create(b"/mnt/fast\0"), before).chunks(SIZE as usize)) {
+                fs::write(file, bytes).expect("a segment");
+            }
+            assert_eq!(relocate_tablespaces(folder.path()).expect("edited"), [(16_400, "/mnt/fast".into())].into());
+            let edited = files.map(|file| fs::read(file).expect("a segment")).concat();
+            assert!(edited == segments(&create(&[0; 10]), before), "split after {before} bytes");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! A thread that notes when the primary's binlog grows.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use jiff::Timestamp;
+
+use super::Window;
+use crate::layout::Extent;
+
+/// Between two samples. This is the precision of a recovery target on MariaDB.
+const PERIOD: Duration = Duration::from_millis(10);
+/// Windows that wait for a repository that is unreachable. Beyond this number neighbours are merged.
+const WAITING_MAX: usize = 1 << 18;
+
+/// Samples until it is dropped.
+#[derive(Clone, Debug)]
+pub(crate) struct Sampler(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    data: PathBuf,
+    /// Number and size of the newest binlog, and when the last sample began.
+    last: Option<(u64, u64, i64)>,
+    /// The modification time of that file, if the last sample found it grown.
+    modified: Option<SystemTime>,
+    /// Not yet archived, by the number of the file.
+    windows: BTreeMap<u64, Vec<Window>>,
+}
+
+impl Sampler {
+    pub(crate) fn start(data: &Path) -> std::io::Result<Self> {
+        let state = Arc::new(Mutex::new(State { data: data.to_owned(), ..State::default() }));
+        let weak = Arc::downgrade(&state);
+        std::thread::Builder::new().name("binlog-times".to_owned()).spawn(move || {
+            while let Some(state) = weak.upgrade() {
+                state.lock().unwrap_or_else(PoisonError::into_inner).sample();
+                std::thread::sleep(PERIOD);
+            }
+        })?;
+        Ok(Self(state))
+    }
+
+    /// The windows of an extent that was just read, with offsets relative to it. Forgets older ones. Blocks.
+    pub(crate) fn take(&self, extent: &Extent) -> Vec<Window> {
+        let Some(file) = number(&extent.file) else { return Vec::new() };
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        state.sample();
+        state.windows.retain(|other, _| *other >= file);
+        let (windows, start, end) = (state.windows.entry(file).or_default(), extent.offset, extent.offset + extent.bytes);
+        windows.retain(|window| window.to > start);
+        let relative =
+            |window: &Window| Window { from: window.from.max(start) - start, to: window.to.min(end) - start, ..*window };
+        windows.iter().take_while(|window| window.from < end).map(relative).collect()
+    }
+}
+
+impl State {
+    fn sample(&mut self) {
+        let began = Timestamp::now().as_microsecond();
+        let newest = match self.last {
+            Some((file, size, after)) => self.follow(file, size, after),
+            None => self.newest(),
+        };
+        self.last = newest.map(|(file, size)| (file, size, began));
+        if self.windows.values().map(Vec::len).sum::<usize>() > WAITING_MAX {
+            self.windows.values_mut().for_each(merge_pairs);
+        }
+    }
+
+    fn newest(&self) -> Option<(u64, u64)> {
+        let file = number(std::fs::read_to_string(self.data.join("binlog.index")).ok()?.lines().next_back()?)?;
+        Some((file, self.path(file).metadata().ok()?.len()))
+    }
+
+    /// Notes what was written since `after`, across rotations. Returns the newest file and its size.
+    fn follow(&mut self, mut file: u64, mut size: u64, after: i64) -> Option<(u64, u64)> {
+        loop {
+            // Asked first: a file that has a successor gets no more transactions.
+            let is_rotated = self.path(file + 1).exists();
+            let now = self.path(file).metadata().ok()?;
+            let (windows, modified) = (self.windows.entry(file).or_default(), self.modified.take());
+            if now.len() > size {
+                windows.push(Window { from: size, to: now.len(), after, before: Timestamp::now().as_microsecond() });
+                self.modified = now.modified().ok();
+            } else if let Some(modified) = modified.filter(|at| now.modified().is_ok_and(|now| now == *at)) {
+                date_last_byte(windows, modified);
+            }
+            if !is_rotated {
+                return Some((file, now.len()));
+            }
+            (file, size, self.modified) = (file + 1, 0, None);
+        }
+    }
+
+    fn path(&self, file: u64) -> PathBuf {
+        self.data.join(format!("binlog.{file:06}"))
+    }
+}
+
+/// Once a file rests, its modification time dates its last write more exactly than a sample does.
+fn date_last_byte(windows: &mut Vec<Window>, modified: SystemTime) {
+    let (Some(last), Ok(modified)) = (windows.last_mut(), Timestamp::try_from(modified)) else { return };
+    // A network file system may have another clock.
+    if (last.after..=last.before).contains(&modified.as_microsecond()) {
+        let byte = Window { from: last.to - 1, after: modified.as_microsecond(), ..*last };
+        last.to = byte.from;
+        windows.push(byte);
+    }
+}
+
+fn merge_pairs(windows: &mut Vec<Window>) {
+    *windows =
+        windows.chunks(2).map(|pair| Window { from: pair[0].from, after: pair[0].after, ..pair[pair.len() - 1] }).collect();
+}
+
+fn number(name: &str) -> Option<u64> {
+    name.rsplit('.').next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_are_dated_across_a_rotation() {
+        let data = tempfile::tempdir().expect("a folder");
+        let write = |name: &str, text: &str| std::fs::write(data.path().join(name), text).expect("a file");
+        write("binlog.index", "./binlog.000007\n");
+        write("binlog.000007", "old");
+        let mut state = State { data: data.path().to_owned(), ..State::default() };
+        state.sample();
+        let written = Timestamp::now().as_microsecond();
+        write("binlog.000007", "old, new");
+        write("binlog.000008", "next");
+        state.sample();
+        let seen = |file| state.windows[&file].iter().map(|window| (window.from, window.to)).collect::<Vec<_>>();
+        assert_eq!((seen(7), seen(8)), (vec![(3, 8)], vec![(0, 4)]));
+        assert!(state.windows.values().flatten().all(|window| (window.after..=window.before).contains(&written)));
+    }
+}

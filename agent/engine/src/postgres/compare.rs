@@ -1,0 +1,110 @@
+//! The comparison of a logical copy with its source: queries that give the same answer on both, across major versions.
+
+use super::session::{Lease, Target, literal};
+use crate::error::EngineError;
+
+/// Under these settings every type prints its stored value exactly, and the same on every server.
+const OUTPUT: [(&str, &str); 9] = [
+    ("DateStyle", "ISO"),
+    ("IntervalStyle", "postgres"),
+    ("TimeZone", "UTC"),
+    ("bytea_output", "hex"),
+    ("extra_float_digits", "1"),
+    ("lc_monetary", "C"),
+    ("quote_all_identifiers", "off"),
+    ("row_security", "off"),
+    ("search_path", "pg_catalog"),
+];
+
+/// Common table expressions for the users' schemas and relations. Extensions and types create their members themselves.
+const USERS: &str = "\
+    WITH space AS (SELECT oid FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$|regent_move_in)'), \
+    made AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e' OR deptype = 'i' AND classid <> 'pg_class'::regclass), \
+    rel AS (SELECT * FROM pg_class WHERE relnamespace IN (TABLE space) AND relkind NOT IN ('i', 'I') \
+        AND (tableoid, oid) NOT IN (TABLE made) AND ('pg_type'::regclass, reltype) NOT IN (SELECT classid, objid FROM pg_depend WHERE deptype = 'e'))";
+
+/// The structure of each object. Expression texts are left out, because a dump and reload reformats them.
+const DEFINITIONS: &str = "\
+    SELECT oid AS relation, format('relation %s', oid::regclass) AS name, concat_ws(' ', relkind, relrowsecurity, relforcerowsecurity) AS facts FROM rel \
+    UNION ALL SELECT attrelid, format('column %I of %s', attname, attrelid::regclass), \
+        concat_ws(' ', format_type(atttypid, atttypmod), attnotnull, atthasdef, attgenerated, attcollation::regcollation) \
+        FROM pg_attribute JOIN rel ON rel.oid = attrelid WHERE attnum > 0 AND NOT attisdropped AND relkind IN ('r', 'p', 'f', 'c') \
+    UNION ALL SELECT inhrelid, format('parent %s of %s', inhparent::regclass, inhrelid::regclass), '' FROM pg_inherits JOIN rel ON rel.oid = inhrelid \
+    UNION ALL SELECT conrelid, format('constraint %I of %s', conname, conrelid::regclass), \
+        concat_ws(' ', contype, condeferrable, confrelid::regclass, confupdtype, confdeltype) \
+        FROM pg_constraint JOIN rel ON rel.oid = conrelid WHERE contype <> 'n' AND conparentid = 0 \
+    UNION ALL SELECT indrelid, format('index %s', indexrelid::regclass), concat_ws(' ', indnatts, indisunique, indpred IS NULL) \
+        FROM pg_index JOIN rel ON rel.oid = indrelid WHERE indisvalid \
+    UNION ALL SELECT tgrelid, format('trigger %I of %s', tgname, tgrelid::regclass), concat_ws(' ', tgfoid::regprocedure, tgtype, tgenabled) \
+        FROM pg_trigger JOIN rel ON rel.oid = tgrelid WHERE NOT tgisinternal AND tgparentid = 0 AND tgname <> 'regent_move_in' \
+    UNION ALL SELECT polrelid, format('policy %I of %s', polname, polrelid::regclass), concat_ws(' ', polcmd, polpermissive) \
+        FROM pg_policy JOIN rel ON rel.oid = polrelid \
+    UNION ALL SELECT seqrelid, format('sequence %s', seqrelid::regclass), concat_ws(' ', seqincrement, seqmin, seqmax, seqcycle) \
+        FROM pg_sequence JOIN rel ON rel.oid = seqrelid \
+    UNION ALL SELECT 0, format('function %s', oid::regprocedure), concat_ws(' ', prokind, prosecdef, prosrc) \
+        FROM pg_proc WHERE pronamespace IN (TABLE space) AND (tableoid, oid) NOT IN (TABLE made) \
+    UNION ALL SELECT 0, format('type %s', oid::regtype), concat(typtype, ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = t.oid ORDER BY enumsortorder)) \
+        FROM pg_type t WHERE typnamespace IN (TABLE space) AND (tableoid, oid) NOT IN (TABLE made)";
+
+/// Something that holds rows.
+pub(super) struct Relation {
+    pub(super) name: String,
+    pub(super) is_table: bool,
+    /// Returns one `digest`: the number of rows, a space, and the sum of their hashes.
+    pub(super) query: String,
+}
+
+/// Sessions that print values exactly.
+pub(super) fn exact(target: Target) -> Target {
+    OUTPUT.into_iter().fold(target, |target, (name, value)| target.with(name, value))
+}
+
+/// The same for a script that has run a dump before.
+pub(super) fn exact_script() -> String {
+    let settings = [("client_encoding", "UTF8"), ("standard_conforming_strings", "on")].iter().chain(&OUTPUT);
+    settings.map(|(name, value)| format!("SET {name} = '{value}';\n")).collect()
+}
+
+/// A query for the `name` and `digest` of each object whose `relation` meets `condition`.
+pub(super) fn definitions(condition: &str) -> String {
+    format!(
+        "{USERS} SELECT name COLLATE \"C\", hashtextextended(facts COLLATE \"C\", 0)::text AS digest FROM ({DEFINITIONS}) d WHERE {condition}"
+    )
+}
+
+/// The tables and sequences whose row of `pg_class` meets `condition`.
+pub(super) async fn relations(session: &mut Lease<'_>, condition: &str) -> Result<Vec<Relation>, EngineError> {
+    // By name, because inheritance can give a reloaded table another column order.
+    let sql = format!(
+        "{USERS} SELECT oid::regclass AS name, relkind = 'r' AS is_table, (SELECT string_agg(format('t.%I', attname), ', ' ORDER BY attname) \
+         FROM pg_attribute WHERE attrelid = rel.oid AND attnum > 0 AND NOT attisdropped AND attgenerated <> 'v' \
+         AND (relkind = 'r' OR attname <> 'log_cnt')) AS columns FROM rel WHERE relkind IN ('r', 'S') AND {condition} ORDER BY oid"
+    );
+    let rows = session.rows(&sql).await?;
+    let relations = rows.iter().map(|row| Relation {
+        name: row.text("name").to_owned(),
+        is_table: row.flag("is_table"),
+        query: digest(row.text("columns"), &format!("ONLY {} t", row.text("name"))),
+    });
+    Ok(relations.collect())
+}
+
+/// A dump fills the holes of a sparse large object with zeros.
+pub(super) fn large_objects() -> Relation {
+    let query = digest("loid, pageno, rtrim(data, '\\x00')", "pg_largeobject WHERE rtrim(data, '\\x00') <> ''");
+    Relation { name: "pg_largeobject".to_owned(), is_table: false, query }
+}
+
+/// `concat` calls the types' output functions. A cast could be a function of the user's.
+fn digest(columns: &str, from: &str) -> String {
+    format!("SELECT concat(count(*), ' ', sum(hashtextextended(concat(ROW({columns})) COLLATE \"C\", 0))) AS digest FROM {from}")
+}
+
+/// A statement that fails if `query` returns a row, and names what its one column says.
+pub(super) fn assertion(query: &str) -> String {
+    let body = format!(
+        "DECLARE regent_found text := ({query} LIMIT 1); BEGIN IF regent_found IS NOT NULL THEN \
+         RAISE EXCEPTION 'the copy differs from the backup: %', regent_found; END IF; END"
+    );
+    format!("DO {};\n", literal(&body))
+}
