@@ -51,6 +51,8 @@ backup:
   intervalSeconds: 5
   # -- When a copy is made: "02:30 Europe/Berlin", or a line of cron. Empty: some time of the night.
   at: ""
+  # -- When a restore drill runs: a schedule as above, or "off". Empty: daily, an hour before a base backup.
+  drillAt: ""
   # -- How long backups are kept: days, weeks, months.
   keep: 7d 4w 12m
   # -- Memory of the container that makes them. Empty: 512Mi for PostgreSQL, else 1Gi.

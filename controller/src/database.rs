@@ -8,6 +8,7 @@ pub mod connection;
 pub mod defaults;
 pub mod figures;
 mod former;
+mod identity;
 pub mod kind;
 pub mod look;
 mod major;

@@ -1131,7 +1131,7 @@ rules:
   # A snapshot goes with its Backup: where only who may delete an object may say so, that needs it.
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
-    verbs: [get, create, delete]
+    verbs: [get, create, update, delete]
   # A copy of each snapshot is tried out.
   - apiGroups: [batch]
     resources: [jobs]

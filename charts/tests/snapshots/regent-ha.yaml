@@ -4412,6 +4412,14 @@ spec:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the newest base could not be tried out"
             description: It was read whole before it was stored, but did not become a primary that takes writes. regentctl backup status names it.
             runbook: docs/backups.md#what-to-watch
+        - alert: RegentRestoreDrillFailed
+          expr: max by (namespace, cluster) (regent_backup_drill_failed) > 0
+          for: 10m
+          labels: { severity: critical }
+          annotations:
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the last restore or restore drill failed"
+            description: The backups may not be restorable. regentctl backup status gives the cause.
+            runbook: docs/backups.md#restore-drills
         - alert: RegentBackupGap
           expr: max by (namespace, cluster) (regent_backup_gaps) > 0
           for: 10m

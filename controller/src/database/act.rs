@@ -92,7 +92,7 @@ pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Re
             Step::HandOver { pod, .. } => plan = after_failed_switchover(plan, database, pod, &error),
             Step::BringBack { .. } => plan = plan.with_no_restore(error.of_wish(), error.is_refusal()),
             Step::Upgrade { step: UpgradeStep::Begin, .. } => plan = plan.with_no_upgrade(error.of_wish()),
-            Step::MakeWay { .. } | Step::Lower { .. } | Step::Mark { .. } => {}
+            Step::MakeWay { .. } | Step::Lower { .. } | Step::Mark { .. } | Step::Annotate { .. } => {}
             Step::Grow { .. } => {
                 let remedy = "its StorageClass needs allowVolumeExpansion, its quota room; or say the old `storage` again";
                 plan = plan.with_failure(&format!("{error}: {remedy}"), &now);
@@ -218,6 +218,12 @@ impl Hands<'_> {
                 self.note(backup, &state).await?;
             }
             Step::Note { backup, state } => self.note(backup, state).await?,
+            Step::Annotate { backup, annotations } => {
+                let (params, patch) =
+                    (PatchParams::default(), Patch::Merge(json!({ "metadata": { "annotations": annotations } })));
+                call(format!("annotate Backup {backup}"), self.backups().patch(backup, &params, &patch)).await.map(drop)?;
+            }
+            Step::AdoptSnapshot { backup, uid } => self.adopt_snapshot(backup, uid).await?,
             Step::Snapshot(order) => self.see_to_snapshot(order).await?,
             Step::Forget(backup) => {
                 let gone = call(format!("remove Backup {backup}"), self.backups().delete(backup, &DeleteParams::default())).await;

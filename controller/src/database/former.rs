@@ -15,7 +15,9 @@ pub(super) fn finding(database: &Database, seen: &Seen) -> Finding {
     let name = name(database);
     if database.spec.from.is_some() {
         let words = format!(
-            "volumes of an earlier database {name} exist, and would be served instead of the backup: delete the claims data-{name}-…, Secret and ConfigMap {name}-regent, or choose another name"
+            "volumes of an earlier database {name} exist, and would be served instead of the backup. \
+             To keep their data, remove `from` and give their `version`. To restore beside them, choose another name. \
+             To discard their data, delete the claims data-{name}-…, Secret and ConfigMap {name}-regent"
         );
         return Err(("HistoryFound", words));
     }

@@ -34,7 +34,7 @@ use serde_json::Value;
         .message("a volume cannot shrink: make another Database with `from`")
 )]
 #[x_kube(
-    validation = Rule::new("has(self.from) == has(oldSelf.from) && (!has(self.from) || self.from == oldSelf.from)")
+    validation = Rule::new("!has(self.from) || (has(oldSelf.from) && self.from == oldSelf.from)")
         .message("a database begins once: to restore, make another Database with `from`"),
     validation = Rule::new("has(self.storageClass) == has(oldSelf.storageClass) && (!has(self.storageClass) || self.storageClass == oldSelf.storageClass)")
         .message("volumes cannot change their class: make another Database with `from`"),
@@ -174,6 +174,9 @@ pub struct Backup {
     /// When a copy is made: "02:30 Europe/Berlin", or a line of cron. Absent: a minute of the night.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
+    /// When a restore drill runs: a schedule as for `at`, or "off". Absent: daily, an hour before a base backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drill_at: Option<String>,
     /// How long backups are kept: "7d 4w 12m".
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<String>,

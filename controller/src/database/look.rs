@@ -106,8 +106,9 @@ impl<'a> Looker<'a> {
             _ => None,
         };
         let mut records = self.list::<Backup>(&ListParams::default()).await?;
-        let (snapshots, planned) = self.snapshots(&mut records).await;
         records.retain(|backup| backup.spec.database == name);
+        let identities = records.iter_mut().flat_map(|backup| super::identity::reconcile(self.database, backup)).collect();
+        let (snapshots, planned) = self.snapshots(&mut records).await;
         let secret = self.get::<Secret>(&cluster.shared()).await?;
         let reach = Reach {
             addresses: pods.iter().filter_map(address).collect(),
@@ -154,6 +155,7 @@ impl<'a> Looker<'a> {
             maker,
             restores,
             records,
+            identities,
             snapshots,
             planned,
             password: secret.as_ref().and_then(|secret| text(secret, "application")),
@@ -207,7 +209,8 @@ impl<'a> Looker<'a> {
 
     async fn origin_in(&self, namespace: &str, from: &Origin) -> Result<Result<Found, String>, ApiError> {
         let api: Api<Backup> = Api::namespaced(self.client.clone(), namespace);
-        let backups = call(format!("list Backups of {namespace}"), api.list(&ListParams::default())).await?.items;
+        let mut backups = call(format!("list Backups of {namespace}"), api.list(&ListParams::default())).await?.items;
+        backups.iter_mut().for_each(super::identity::recall);
         let backup = match &from.backup {
             Some(name) => match backups.iter().find(|backup| backup.name_any() == *name) {
                 Some(backup) => Some(backup),

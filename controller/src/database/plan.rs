@@ -32,6 +32,20 @@ const LATER: Duration = Duration::from_secs(60);
 /// One thing to do. Each may be repeated.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
+    /// Sets annotations of a Backup.
+    Annotate {
+        /// Its name.
+        backup: String,
+        /// The annotations that have changed.
+        annotations: std::collections::BTreeMap<String, String>,
+    },
+    /// Makes a recreated Backup the owner of its `VolumeSnapshot`.
+    AdoptSnapshot {
+        /// The name of both.
+        backup: String,
+        /// The new UID of the Backup.
+        uid: String,
+    },
     /// Make an object so.
     Apply(Object),
     /// Make an object, unless there is one.
@@ -158,6 +172,7 @@ pub fn plan(database: &Database, seen: &Seen, now: &str) -> Plan {
                 let place = if passwords::is_new(database, seen) { 0 } else { steps.len() };
                 steps.splice(place..place, passwords::steps(database, &cluster, seen));
             }
+            steps.extend(seen.identities.iter().cloned());
             steps.extend(recovery::steps(database, seen, at));
             steps.extend(snapshots::steps(database, seen, at));
             let (hand_over, noted) = switch::step(database, seen, at);
@@ -422,7 +437,7 @@ impl Step {
         match self {
             Self::Renew { told, .. } => told.user.is_empty(),
             // What a person must change may take days; what it becomes calls for the next look.
-            Self::Snapshot(_) | Self::Lower { .. } | Self::Mark { .. } => true,
+            Self::Snapshot(_) | Self::Lower { .. } | Self::Mark { .. } | Self::Annotate { .. } => true,
             _ => false,
         }
     }

@@ -16,6 +16,7 @@ use regent_core::versions::Version;
 use serde_json::{Value, json};
 
 use super::backup::{Backup, BackupState};
+use super::identity;
 use super::kind::Database;
 use super::origin::series;
 use super::plan::{SOON, Step};
@@ -204,6 +205,11 @@ fn snapshot(backup: &Backup, pod: &str, version: &str) -> Object {
     Object { kind: Kind::VolumeSnapshot, name, body }
 }
 
+/// Whether Regent created this `VolumeSnapshot`, and it has lost its owner.
+pub(super) fn is_orphan(snapshot: &DynamicObject) -> bool {
+    snapshot.owner_references().is_empty() && snapshot.annotations().contains_key(VERSION)
+}
+
 // === impl Wish ===
 
 impl Wish {
@@ -213,7 +219,7 @@ impl Wish {
 
     fn next(&self, database: &Database, seen: &Seen, busy: bool, now: Timestamp) -> Vec<Step> {
         let (backup, name, before) = (&self.backup, self.backup.name_any(), self.backup.state());
-        let id = backup.metadata.uid.clone().unwrap_or_default();
+        let id = identity::first_uid(backup);
         let is = |state: &str, says: &str| {
             let state = BackupState { state: state.to_owned(), says: says.to_owned(), ..before.clone() };
             note(backup, state).into_iter().collect::<Vec<Step>>()
@@ -285,8 +291,9 @@ impl Taken {
         let status = &found.data["status"];
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let owners = found.metadata.owner_references.as_deref().unwrap_or_default();
+        let is_owned = owners.iter().any(|owner| Some(&owner.uid) == backup.metadata.uid.as_ref());
         Self {
-            foreign: !owners.iter().any(|owner| Some(&owner.uid) == backup.metadata.uid.as_ref()),
+            foreign: !(is_owned || (identity::is_recreated(backup) && is_orphan(found))),
             made: found.metadata.creation_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |made| made.0),
             cut: status["creationTime"].as_str().map(str::to_owned),
             ready: status["readyToUse"] == true,

@@ -49,6 +49,8 @@ pub struct Seen {
     pub restores: BTreeMap<String, restore::Told>,
     /// Its objects of kind `Backup`, but for snapshots.
     pub records: Vec<Backup>,
+    /// The steps that record or restore the identities of its backups.
+    pub identities: Vec<super::plan::Step>,
     /// Those that ask for a snapshot of its volume, and are not finished.
     pub snapshots: Vec<snapshots::Wish>,
     /// Snapshots that it has asked for by itself, the oldest first.

@@ -250,6 +250,7 @@ fn annotations(database: &Database, Shape { storage, from, older, had, own_user,
         say("backup-secret", backup.secret.as_deref());
         say("backup-key-secret", backup.key_secret.as_deref());
         say("backup-at", backup.at.as_deref());
+        say("backup-drill-at", backup.drill_at.as_deref());
         say("backup-keep", backup.keep.as_deref());
     }
     if let Some(from) = named(database).as_ref().or(from.as_ref()) {

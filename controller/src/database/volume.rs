@@ -69,7 +69,7 @@ pub(super) fn found(
             state.at
         ));
     }
-    let place = Place { store: format!("{SNAPSHOT}{}", backup.uid().unwrap_or_default()), ..Place::default() };
+    let place = Place { store: format!("{SNAPSHOT}{}", super::identity::first_uid(backup)), ..Place::default() };
     let now = other.and_then(|other| other.status.clone()).unwrap_or_default();
     let version = if volume.version.is_empty() { now.version } else { volume.version.clone() };
     // Not every storage tells it.

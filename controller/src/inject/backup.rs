@@ -52,6 +52,7 @@ const SECRET: &str = "regent.dev/backup-secret";
 const KEY: &str = "regent.dev/backup-key-secret";
 const INTERVAL: &str = "regent.dev/backup-interval";
 const AT: &str = "regent.dev/backup-at";
+const DRILL_AT: &str = "regent.dev/backup-drill-at";
 const KEEP: &str = "regent.dev/backup-keep";
 const MEMORY: &str = "regent.dev/backup-memory";
 const FROM: &str = "regent.dev/from";
@@ -59,7 +60,7 @@ const FROM_SECRET: &str = "regent.dev/from-secret";
 const FROM_KEY: &str = "regent.dev/from-key-secret";
 
 /// All of them.
-pub(crate) const NAMES: [&str; 10] = [STORE, SECRET, KEY, INTERVAL, AT, KEEP, MEMORY, FROM, FROM_SECRET, FROM_KEY];
+pub(crate) const NAMES: [&str; 11] = [STORE, SECRET, KEY, INTERVAL, AT, DRILL_AT, KEEP, MEMORY, FROM, FROM_SECRET, FROM_KEY];
 
 /// Before the identity of a snapshot, in [`FROM`]. Behind a `+` may stand the folder of a cluster, whose log is added.
 pub(crate) const SNAPSHOT: &str = "snapshot:";
@@ -82,7 +83,9 @@ pub(crate) fn read(all: &BTreeMap<String, String>) -> Result<Backups, Refusal> {
     let kept = match all.get(STORE) {
         Some(url) => Some(kept(all, url)?),
         None => {
-            if let Some(name) = [SECRET, KEY, INTERVAL, AT, KEEP, MEMORY].into_iter().find(|name| all.contains_key(*name)) {
+            if let Some(name) =
+                [SECRET, KEY, INTERVAL, AT, DRILL_AT, KEEP, MEMORY].into_iter().find(|name| all.contains_key(*name))
+            {
                 return Err(bad(name, &all[name], format!("without {STORE} there are no backups: {KINDS} there")));
             }
             None
@@ -123,8 +126,14 @@ fn kept(all: &BTreeMap<String, String>, url: &str) -> Result<Kept, Refusal> {
         plan["interval_s"] = json!(seconds.ok_or_else(|| bad(INTERVAL, text, "give seconds, from 1 to 3600"))?);
     }
     if let Some(text) = all.get(AT) {
-        check_time(text)?;
+        check_time(AT, text)?;
         plan["at"] = json!(text);
+    }
+    if let Some(text) = all.get(DRILL_AT) {
+        if text != "off" {
+            check_time(DRILL_AT, text)?;
+        }
+        plan["drill_at"] = json!(text);
     }
     if let Some(text) = all.get(KEEP) {
         plan["keep"] = keep(text)?;
@@ -192,7 +201,7 @@ fn check_url(name: &'static str, text: &str, url: &str) -> Result<(), Refusal> {
 }
 
 /// Roughly: names of time zones are for the pod to know.
-fn check_time(text: &str) -> Result<(), Refusal> {
+fn check_time(name: &'static str, text: &str) -> Result<(), Refusal> {
     let words: Vec<&str> = text.split_whitespace().collect();
     let time = words.first().and_then(|word| word.split_once(':')).and_then(|(hour, minute)| {
         let (hour, minute) = (hour.parse::<u8>().ok()?, minute.parse::<u8>().ok()?);
@@ -202,7 +211,7 @@ fn check_time(text: &str) -> Result<(), Refusal> {
     if good {
         Ok(())
     } else {
-        Err(bad(AT, text, "say, for example, \"02:30 Europe/Berlin\", or a line of cron: \"30 2 * * 1-5\""))
+        Err(bad(name, text, "say, for example, \"02:30 Europe/Berlin\", or a line of cron: \"30 2 * * 1-5\""))
     }
 }
 

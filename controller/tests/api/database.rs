@@ -123,6 +123,15 @@ async fn what_cannot_be_is_refused_when_it_is_said() {
 }
 
 #[tokio::test]
+async fn from_can_be_removed_and_not_changed() {
+    let Some(world) = world_with_kind().await else { return };
+    make(&world, "shop", json!({ "engine": "mariadb", "from": { "store": "s3://a/b/c" } })).await.unwrap();
+    let refused = change(&world, "shop", json!({ "from": { "store": "s3://a/b/d" } })).await.unwrap_err();
+    assert!(refused.contains("a database begins once"), "{refused}");
+    change(&world, "shop", json!({ "from": null })).await.unwrap();
+}
+
+#[tokio::test]
 async fn an_object_of_somebody_else_is_left_as_it_is() {
     let Some(world) = world_with_kind().await else { return };
     let theirs: ServiceAccount = from(json!({ "metadata": { "name": "shop", "labels": { "team": "a" } } }));

@@ -2,15 +2,17 @@
 
 use hyper::StatusCode;
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, ListParams};
 use serde_json::{Value, json};
 
 use super::{Hands, words};
 use crate::client::{ApiError, call};
 use crate::cluster::agents::AgentError;
-use crate::cluster::objects::Object;
+use crate::cluster::api::Objects;
+use crate::cluster::objects::{Kind, Object};
 use crate::database::backup::BackupState;
-use crate::database::snapshots::{Order, job};
+use crate::database::snapshots::{Order, is_orphan, job};
 use crate::inject::trial;
 
 const UNKNOWN: &str = "this Kubernetes has no VolumeSnapshots: install the snapshot-controller and a CSI driver that takes them, or say \
@@ -19,6 +21,25 @@ const UNKNOWN: &str = "this Kubernetes has no VolumeSnapshots: install the snaps
 // === impl Hands ===
 
 impl Hands<'_> {
+    /// Without its owner a snapshot would outlive its Backup.
+    pub(super) async fn adopt_snapshot(&self, backup: &str, uid: &str) -> Result<(), ApiError> {
+        let objects = Objects::new(self.client.clone(), self.namespace);
+        let mut snapshot = match objects.get(Kind::VolumeSnapshot, backup).await {
+            Ok(Some(snapshot)) if is_orphan(&snapshot) => snapshot,
+            Err(error) if error.code() != Some(404) => return Err(error),
+            _ => return Ok(()),
+        };
+        snapshot.metadata.owner_references = Some(vec![OwnerReference {
+            api_version: Kind::Backup.api_version().to_owned(),
+            kind: Kind::Backup.as_str().to_owned(),
+            name: backup.to_owned(),
+            uid: uid.to_owned(),
+            controller: Some(true),
+            block_owner_deletion: None,
+        }]);
+        objects.replace(Kind::VolumeSnapshot, &snapshot).await
+    }
+
     pub(super) async fn see_to_snapshot(&self, order: &Order) -> Result<(), ApiError> {
         match order {
             Order::Cut { backup, id, pod, now, snapshot } => {

@@ -10,6 +10,7 @@ use crate::client::{ApiError, call};
 use crate::cluster::api::Objects;
 use crate::cluster::objects::Kind;
 use crate::database::backup::{Backup, Method};
+use crate::database::identity::first_uid;
 use crate::database::kind::{Database, Origin};
 use crate::database::origin::Found;
 use crate::database::schedule::ASKED_BY;
@@ -70,7 +71,7 @@ impl Looker<'_> {
     }
 
     async fn trial(&self, backup: &Backup) -> Result<Trial, ApiError> {
-        let name = check(&backup.uid().unwrap_or_default());
+        let name = check(&first_uid(backup));
         let Some(job) = self.get::<Job>(&name).await? else { return Ok(Trial::None) };
         let conditions = job.status.and_then(|status| status.conditions).unwrap_or_default();
         let is = |type_: &str| conditions.iter().find(|condition| condition.type_ == type_ && condition.status == "True");
