@@ -22,7 +22,7 @@ WITHOUT ?=
 NAME    ?=
 
 CHAOS := target/release/regent-chaos
-SHELLCHECKED := .ci/cache .ci/run .ci/seed $(addprefix chaos/,harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
+SHELLCHECKED := .ci/cache .ci/run .ci/seed $(addprefix chaos/,data/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help

@@ -139,6 +139,28 @@ rows:
     seconds: 180
     run: regent-chaos restore-soak --engine $ENGINE --rounds 2 --seed $SEED
 
+  # Generated schemas through every data path. The cost of data/released includes building that release.
+  - name: data/partial
+    needs: [root, micromamba]
+    seconds: 300
+    run: chaos/data/run.sh $ENGINE test_partial.py
+  - name: data/physical
+    needs: [root, micromamba]
+    seconds: 360
+    run: chaos/data/run.sh $ENGINE test_physical.py
+  - name: data/migration
+    needs: [root, micromamba]
+    seconds: 360
+    run: chaos/data/run.sh $ENGINE test_migration.py
+  - name: data/hazards
+    needs: [root, micromamba]
+    seconds: 300
+    run: chaos/data/run.sh $ENGINE test_hazards.py
+  - name: data/released
+    needs: [root, micromamba]
+    seconds: 480
+    run: chaos/data/run.sh $ENGINE test_released.py
+
   # Migration and change data capture
   - name: adopt
     needs: [root]

@@ -1,0 +1,45 @@
+"""A server as its own client programs see it."""
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from machine import ENGINE, PASSWORD, POSTGRES, Install, run
+
+SUPERUSER = "postgres" if POSTGRES else "root"
+_ENV = {"PGPASSWORD": PASSWORD, "MYSQL_PWD": PASSWORD, "PGCONNECT_TIMEOUT": "10", "LC_ALL": "C.UTF-8"}
+
+
+def quoted(name: str) -> str:
+    quote = '"' if POSTGRES else "`"
+    return quote + name.replace(quote, quote * 2) + quote
+
+
+@dataclass
+class Client:
+    install: Install
+    port: int
+    user: str = SUPERUSER
+
+    def tool(self, program: str, *args: str | Path, stdin: str = "") -> str:
+        login = (
+            [f"--username={self.user}"]
+            if POSTGRES
+            else ["--no-defaults", f"--user={self.user}", "--default-character-set=utf8mb4"]
+        )
+        command = self.install.command(program, *login, "--host=127.0.0.1", f"--port={self.port}", *args)
+        return run(*command, stdin=stdin, env=_ENV, quiet=True)
+
+    def sql(self, text: str, database: str = "app", force: bool = False) -> str:
+        """Returns the rows, with tabs between the values. `force` goes on after an error."""
+        if POSTGRES:
+            return self.tool("psql", "-XqtAF\t", f"--set=ON_ERROR_STOP={int(not force)}", "-d", database, stdin=text).strip()
+        return self.tool(ENGINE, "-NBrc", "--binary-mode", *["--force"] * force, database, stdin=text).strip()
+
+    def lines(self, text: str, database: str = "app") -> list[str]:
+        return self.sql(text, database).splitlines()
+
+    def now(self) -> str:
+        return self.sql("SELECT clock_timestamp()" if POSTGRES else "SELECT CONCAT(UTC_TIMESTAMP(6), 'Z')")
+
+    def databases(self) -> list[str]:
+        return self.lines("SELECT datname FROM pg_database ORDER BY 1" if POSTGRES else "SHOW DATABASES")

@@ -1,0 +1,31 @@
+import shutil
+
+import pytest
+from machine import ENGINE, SEED, VERSION, WORK
+
+
+def pytest_configure(config):
+    config.addinivalue_line("markers", "engines(*names): the engines that have what the test is about")
+
+
+def pytest_report_header():
+    return f"{ENGINE} {VERSION}, seed {SEED}, files in {WORK}"
+
+
+def pytest_collection_modifyitems(items):
+    items[:] = [item for item in items if all(ENGINE in mark.args for mark in item.iter_markers("engines"))]
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport():
+    report = yield
+    if report.failed:
+        for log in sorted([*WORK.glob("*/log"), *WORK.glob("*/m*/log")], key=lambda log: log.stat().st_mtime)[-2:]:
+            report.sections.append((str(log), "\n".join(log.read_text(errors="replace").splitlines()[-30:])))
+    return report
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_sessionfinish(exitstatus):
+    if exitstatus == 0:
+        shutil.rmtree(WORK)
