@@ -347,6 +347,6 @@ mod tests {
         let read = |at: &str| WishArgs { at: Some(at.to_owned()), ..WishArgs::default() }.read();
         let noon = Wish::At("2026-11-21T11:00:00Z".parse().expect("an instant"));
         assert_eq!(read("2026-11-21 12:00:00+01").expect("an instant"), Some(noon));
-        assert!(read("2026-11-21 12:00:00").is_err_and(|error| error.to_string().contains("time zone")));
+        assert!(read("2026-11-21 12:00:00").is_err_and(|error| format!("{error:#}").contains("time zone")));
     }
 }

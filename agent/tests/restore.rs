@@ -33,6 +33,9 @@ impl World {
             fs::write(base.join(name), "a password\n").expect("password");
         }
         fs::write(base.join("copy/file"), "rows").expect("a copy");
+        // Even a dry run asks the server for its version.
+        fs::write(base.join("mariadbd"), "#!/bin/sh\necho 'mariadbd  Ver 11.8.2-MariaDB'\n").expect("a program");
+        fs::set_permissions(base.join("mariadbd"), PermissionsExt::from_mode(0o755)).expect("a mode");
         let world = Self { made: "2026-11-21T10:00:00Z".parse().expect("an instant"), dir };
         world.back_up("one", None);
         world
@@ -91,7 +94,7 @@ impl World {
              members: [ {{ id: 1, name: m1, peer: \"127.0.0.1:1\", api: \"127.0.0.1:2\", database: \"127.0.0.1:4\" }} ]\n\
              database: {{ data_dir: {base}/data/db, run_dir: {base}/run, port: 4, admin_port: 5, \
              admin_password_file: {base}/admin, replication_password_file: {base}/replication }}\n\
-             supervisor: {{ socket: {base}/run/s, command: [\"true\"] }}\ntls: {{ development: {base}/tls }}\n"
+             supervisor: {{ socket: {base}/run/s, command: [{base}/mariadbd] }}\ntls: {{ development: {base}/tls }}\n"
         );
         let file = self.path("regent.yaml");
         fs::write(&file, settings).expect("settings");
@@ -185,7 +188,8 @@ fn another_cluster_of_the_same_name_is_restored_only_by_its_identity() {
     // What lies on this member says whose it is.
     fs::create_dir(world.path("data/db")).expect("a data directory");
     fs::write(world.path("data/db/.regent-cluster"), "one\n").expect("written");
-    let (good, said) = world.run("mariadb", &latest);
+    world.refused(&latest, &["the restore would fail", "--in-place"]);
+    let (good, said) = world.run("mariadb", &["--latest", "--dry-run", "--in-place"]);
     assert!(good && said.contains("history  one"), "{said}");
     world.refused(&["--at", "2026-11-20T10:00:00Z"], &["nearest instant", "--founding", "two (since"]);
 }

@@ -147,7 +147,10 @@ mod tests {
             stored_bytes: 3 << 30,
             ..BackupStatus::default()
         };
-        assert_eq!(headline(&status, now), "backups: restorable up to 4 s ago, newest base 5 h ago, 3.0 GB");
+        assert_eq!(
+            headline(&status, now),
+            "backups: restorable up to 4 s ago, newest base 5 h ago, no restore drill yet, 3.0 GB"
+        );
         assert!(window(&status).ends_with("1970-01-12T08:46:41Z to 1970-01-12T13:46:36Z, to any second"), "{}", window(&status));
         status.at_ms = 999_000_000;
         assert!(headline(&status, now).contains("SILENT for 16 min"));

@@ -182,7 +182,8 @@ mod tests {
         let limits = Limits { engine: EngineKind::Postgres, data: copy.path().to_owned(), owns_links: false, sandbox };
         ["pg_tblspc", "pg_wal"].iter().for_each(|name| fs::create_dir(copy.path().join(name)).expect("a directory"));
         symlink(live.path(), copy.path().join("log")).expect("a link");
-        limits.clone().confine_start(Start::default()).expect("a log directory holds no data");
+        let start = limits.clone().confine_start(Start::default()).expect("a log directory holds no data");
+        assert!(start.args.contains(&"cron.launch_active_jobs=off".to_owned()));
         symlink(live.path(), copy.path().join("pg_tblspc/16400")).expect("a link");
         let refusal = limits.confine_start(Start::default()).expect_err("refused").to_string();
         assert!(refusal.contains("pg_tblspc/16400 leads to"), "{refusal}");

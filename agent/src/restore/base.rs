@@ -233,35 +233,3 @@ async fn try_out(server: &Private) -> anyhow::Result<()> {
     server.stop().await?;
     Ok(())
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SETTINGS: &str = r#"
-cluster: demo
-engine: postgres
-member: { id: 1, name: m1 }
-directory: /tmp/agent
-listen: { host: 127.0.0.1, peer: 1, api: 2, read_write: 3 }
-members: [{ id: 1, name: m1, peer: "127.0.0.1:1", api: "127.0.0.1:2", database: "127.0.0.1:4" }]
-database:
-  data_dir: /d
-  run_dir: /r
-  port: 4
-  admin_password_file: /a
-  replication_password_file: /b
-  server_settings: { cron.launch_active_jobs: "on" }
-supervisor: { socket: /s }
-tls: { development: /tls }
-"#;
-
-    #[test]
-    fn a_copy_that_is_tried_out_runs_no_jobs_of_peoples() {
-        let file = tempfile::NamedTempFile::new().expect("a file");
-        std::fs::write(file.path(), SETTINGS).expect("written");
-        let config = Config::load(file.path()).expect("good settings");
-        let settings = modest(&config).database.expect("a database").server_settings;
-        assert_eq!(settings.get("cron.launch_active_jobs").map(String::as_str), Some("off"));
-    }
-}

@@ -70,6 +70,7 @@ fn tool_name(tool: Tool) -> &'static str {
         Tool::MysqlClient => "mysql",
         Tool::MysqlDump => "mysqldump",
         Tool::PgDump => "pg_dump",
+        Tool::PgRestore => "pg_restore",
         Tool::Psql => "psql",
         Tool::MariadbUpgrade => "mariadb-upgrade",
         Tool::Initdb => "initdb",
