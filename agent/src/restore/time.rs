@@ -23,7 +23,8 @@ const FORMATS: [&str; 8] = [
 /// The text is no time, or could mean more than one.
 pub(super) fn parse(text: &str) -> anyhow::Result<Timestamp> {
     let text = text.trim();
-    if let Ok(time) = text.parse().or_else(|_| Timestamp::strptime("@%s%.f", text)) {
+    let unix = |seconds: &str| Timestamp::from_duration(format!("PT{seconds}S").parse().ok()?).ok();
+    if let Some(time) = text.parse().ok().or_else(|| text.strip_prefix('@').and_then(unix)) {
         return Ok(time);
     }
     let mut words: Vec<&str> = text.split_whitespace().collect();
@@ -128,5 +129,10 @@ mod tests {
         for text in unclear {
             assert!(parse(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn unix_time_keeps_its_fraction() {
+        assert_eq!(parse("@1798357742.299").unwrap().to_string(), "2026-12-27T07:49:02.299Z");
     }
 }
