@@ -268,3 +268,20 @@ def test_a_server_without_its_settings_file_is_a_standing_warning():
             file.write("no_such_setting = 1\n")
         cluster.restart()
         wait_for("the warning", lambda: "runs without postgresql.conf" in cluster.ctl("list"))
+
+
+@family
+def test_readers_of_a_column_may_read_its_copy(cluster):
+    db = cluster.db
+    db.sql("CREATE DATABASE g; CREATE TABLE g.t (id INT, secret INT); CREATE USER rep; GRANT SELECT (id) ON g.t TO rep")
+    cluster.restore(f"--at={cluster.archived()}", "--only=g.t")
+    assert "GRANT SELECT (`id`) ON `g_restored`.`t`" in db.sql("SHOW GRANTS FOR rep")
+
+
+@pytest.mark.engines("mariadb")
+def test_the_file_of_a_dropped_table_loads_beside_its_sequence(cluster):
+    db = cluster.db
+    db.sql("CREATE SEQUENCE sq; CREATE TABLE numbered (id INT DEFAULT NEXTVAL(sq)); INSERT INTO numbered VALUES ()")
+    cluster.restore(f"--at={cluster.archived()}", "--only=app.numbered", "--into-file", WORK / "numbered.sql")
+    db.sql("DROP TABLE numbered;" + (WORK / "numbered.sql").read_text())
+    assert db.lines("INSERT INTO numbered VALUES (); SELECT id FROM numbered") == ["1", "2"]

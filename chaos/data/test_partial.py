@@ -65,6 +65,11 @@ def test_a_database_into_a_file(scene, db):
     db.sql((WORK / "gen.sql").read_bytes().decode(), "app" if POSTGRES else "gen")
 
 
+@pytest.mark.engines("postgres")
+def test_the_file_of_a_table_names_the_extension_that_it_needs(scene, db):
+    assert "does not contain: extension hstore" in scene.only("gen.orders", "--into-file", WORK / "orders.sql")
+
+
 def test_two_tables_beside_the_originals(scene, db):
     assert "Left out: trigger" in scene.only("gen.orders")
     schema, table = (quoted('odd "schema') + ".", quoted("a.b")) if POSTGRES else ("", quoted('a.b `c"'))

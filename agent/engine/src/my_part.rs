@@ -89,10 +89,19 @@ impl PartialRestore {
 
     /// Loads the tables into the temporary server itself, which proves that the statements give the same rows.
     async fn rehearse(&self, source: &mut Source, plan: &mut Plan, script: Option<Script<'_>>) -> Result<(), EngineError> {
+        // A sequence outlives its table, and must not be set back.
+        let omits_sequences = script.is_some() && !plan.is_copy() && plan.part.table.is_some() && plan.report.tables > 0;
+        if omits_sequences {
+            plan.report.shared.append(&mut plan.report.also_restored);
+        }
         let mut sink = Sink::connect(&self.own.clone().silent(), script).await?;
         sink.session.run(&step(), &plan.create_staging()).await?;
         sink.enter(STAGING).await?;
         for table in &plan.tables {
+            if omits_sequences && table.storage == Storage::Sequence {
+                sink.session.run(&step(), &table.create.to_string()).await?;
+                continue;
+            }
             if plan.part.table.is_none() {
                 sink.record(&format!("DROP TABLE IF EXISTS {}", identifier(&table.name))).await?;
             }
@@ -132,6 +141,9 @@ impl PartialRestore {
         let is_new = std::mem::take(&mut *created).database.is_some();
         let finished = async {
             create_programs(plan, &mut sink).await?;
+            for table in plan.tables.iter().filter(|_| plan.is_copy()) {
+                primary.copy_read_grants(table, &plan.into).await?;
+            }
             if is_new && plan.is_copy() { primary.copy_grants(&plan.part.database, &plan.into).await } else { Ok(()) }
         };
         finished.await.map_err(|error| error.about("the tables are restored and verified, but a later step failed"))

@@ -103,7 +103,15 @@ impl Only {
         println!("Tables: {}. Rows: {}.", report.tables, report.rows);
         match (dry_run, &self.file) {
             (true, _) => println!("Nothing was changed: this was a dry run."),
-            (false, Some(_)) => println!("{} is {}.", self.part, self.place()),
+            (false, Some(file)) => {
+                println!("Wrote {} to {}.", self.part, file.display());
+                if self.part.table.is_none() && config.engine != EngineKind::Postgres {
+                    println!("WARNING: loading the file replaces tables of the same names. Load it into an empty database.");
+                }
+                if self.into == self.part.database && config.engine != EngineKind::Postgres {
+                    println!("WARNING: its triggers and events may write to {}. For a copy beside it, add --as NAME.", self.into);
+                }
+            }
             (false, None) => println!("The copy equals the backup.\n{} is {}.", self.part, self.place()),
         }
         Ok(())

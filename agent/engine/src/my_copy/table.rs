@@ -31,7 +31,7 @@ pub(crate) struct Table {
     pub(crate) name: String,
     pub(crate) storage: Storage,
     pub(crate) create: CreateTable,
-    pub(super) columns: Columns,
+    pub(crate) columns: Columns,
     /// One line for each column, label, index part and partition.
     facts: BTreeSet<String>,
 }

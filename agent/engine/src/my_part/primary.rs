@@ -6,7 +6,7 @@ use super::plan::Plan;
 use super::{DOING, admin};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::my_copy::{ProgramKind, Sink, names, step};
+use crate::my_copy::{ProgramKind, Sink, Table, names, step};
 use crate::my_session::{Session, Target, identifier, literal};
 use crate::part::{Part, STAGING, taken};
 
@@ -142,6 +142,29 @@ impl Primary {
         for row in self.session.rows(&step(), &grants).await? {
             let Some(who) = account(row.text("who")) else { continue };
             self.write(&format!("GRANT {} ON {}.* TO {who}", row.text("what"), identifier(&pattern(to)))).await?;
+        }
+        Ok(())
+    }
+
+    /// Lets each account that may read `table` or some of its columns read the same of the copy in `to`.
+    pub(super) async fn copy_read_grants(&mut self, table: &Table, to: &str) -> Result<(), EngineError> {
+        let (database, name) = (literal(&table.database), literal(&table.name));
+        let filter = format!("WHERE PRIVILEGE_TYPE = 'SELECT' AND TABLE_SCHEMA = {database} AND TABLE_NAME = {name}");
+        let grants = format!(
+            "SELECT * FROM information_schema.TABLE_PRIVILEGES {filter}; SELECT * FROM information_schema.COLUMN_PRIVILEGES {filter}"
+        );
+        for row in self.session.rows(&step(), &grants).await? {
+            // The catalog compares names without case.
+            let is_its = row.text("TABLE_SCHEMA") == table.database && row.text("TABLE_NAME") == table.name;
+            let Some(who) = account(row.text("GRANTEE")).filter(|_| is_its) else { continue };
+            let column = match row.text("COLUMN_NAME") {
+                "" => String::new(),
+                name if table.columns.all.iter().any(|column| column.name.eq_ignore_ascii_case(name)) => {
+                    format!("({})", identifier(name))
+                }
+                _ => continue,
+            };
+            self.write(&format!("GRANT SELECT{column} ON {}.{} TO {who}", identifier(to), identifier(&table.name))).await?;
         }
         Ok(())
     }

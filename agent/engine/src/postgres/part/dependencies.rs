@@ -76,7 +76,9 @@ impl Graph {
             let object = &self.objects[&id];
             match object.kind.as_str() {
                 _ if roots.contains(&id) => edges(&self.uses, id, "nai").collect(),
-                _ if parts.contains(&id) || exists(object) || object.has_rows() => Vec::new(),
+                _ if parts.contains(&id) || object.has_rows() => Vec::new(),
+                // The report names an array type by its element, and a member by its extension.
+                _ if exists(object) => edges(&self.uses, id, "ie").filter(|owner| exists(&self.objects[owner])).collect(),
                 // It does not need the table that owns it.
                 "sequence" => edges(&self.uses, id, "n").collect(),
                 "schema" => Vec::new(),
