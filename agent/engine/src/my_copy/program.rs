@@ -164,7 +164,7 @@ impl Program {
         }
         let (before, after) = self.context();
         let drop = format!("DROP {} IF EXISTS {}", self.keyword, identifier(&self.name));
-        format!("{drop};\n{before};\nDELIMITER ;;\n{}\n;;\nDELIMITER ;\n{after}", tokens.concat())
+        format!("{before};\n{drop};\nDELIMITER ;;\n{}\n;;\nDELIMITER ;\n{after}", tokens.concat())
     }
 
     fn context(&self) -> (String, String) {

@@ -91,7 +91,10 @@ impl Table {
             if let Some(column) =
                 Column::read(row).filter(|column| table.may_be_misprinted(column, row.text("DATA_TYPE") == "float"))
             {
-                table.correct_literals(session, &column, row.text("DATA_TYPE") == "set").await?;
+                match column.kind {
+                    Kind::Float => table.correct_float_default(session, &column).await?,
+                    _ => table.correct_literals(session, &column, row.text("DATA_TYPE") == "set").await?,
+                }
             }
             let column = row.text("COLUMN_NAME");
             table.facts.extend(
@@ -109,6 +112,18 @@ impl Table {
             || self.create.literal_default(&column.name).is_some_and(|default| is_lossy(default) || is_rounded(default))
     }
 
+    /// A table made from this one would have the rounded default too. The server tells that of a NOT NULL column only beside a row.
+    async fn correct_float_default(&mut self, session: &mut Session, column: &Column) -> Result<(), EngineError> {
+        let (select, table) =
+            (format!("SELECT DEFAULT(t.{}) * 1e0", identifier(&column.name)), qualified(&self.database, &self.name));
+        let sql = format!("{select} FROM {table} t LIMIT 1; {select} FROM (SELECT 1) d LEFT JOIN {table} t ON FALSE");
+        let exact = names(session, &sql).await?.into_iter().find(|value| !value.is_empty());
+        if let Some((default, exact)) = self.create.literal_default(&column.name).zip(exact) {
+            *default = literal(&exact);
+        }
+        Ok(())
+    }
+
     /// Reads the true labels and default from a temporary table with the same column.
     async fn correct_literals(&mut self, session: &mut Session, column: &Column, is_set: bool) -> Result<(), EngineError> {
         let name = identifier(&column.name);
@@ -117,13 +132,13 @@ impl Table {
         let created = session.run(&step(), &format!("{probe}; INSERT INTO {PROBE} VALUES ()")).await;
         created.map_err(|failed| failed.error.about(format!("reading column {name} exactly needs CREATE TEMPORARY TABLES")))?;
         let is_text = !matches!(column.character_set.as_str(), "" | "binary");
-        let (value, printed) = match column.kind {
-            Kind::Float | Kind::Double => (column.exact(), column.clone()),
-            _ if is_text => (
+        let (value, printed) = if is_text {
+            (
                 format!("CONVERT({name} USING utf8mb4)"),
                 Column { kind: Kind::Text, character_set: "utf8mb4".to_owned(), ..column.clone() },
-            ),
-            _ => (name.clone(), Column { kind: Kind::Bytes, ..column.clone() }),
+            )
+        } else {
+            (name.clone(), Column { kind: Kind::Bytes, ..column.clone() })
         };
         let select = format!("SELECT {value} FROM {PROBE}");
         if let Some(default) = self.create.literal_default(&column.name) {
