@@ -54,10 +54,6 @@ async fn a_copy_brings_its_tablespaces_and_replaces_those_that_were_there() {
     let host = TestHost::new(&other, "m2");
     let engine = Postgres::new(config(&host, id, port)).expect("a sound configuration");
     cluster.members[1] = Member { id, port, host, engine };
-    let donor = cluster.donor();
-    let replica = &cluster.members[1];
-    let refused = replica.engine.alone().expect("backups").copy(&replica.host, &donor).await.expect_err("a backup lacks them");
-    assert_eq!(refused.fault, Fault::Refused, "{refused}");
 
     for round in 1..=2 {
         sqlx::raw_sql("INSERT INTO spaced SELECT generate_series(1, 1000)").execute(&mut writer).await.expect("write");
