@@ -51,6 +51,20 @@ def cut_over(cluster):
     cluster.restart()
 
 
+def rows_in_any_version(db, names):
+    """MariaDB 11 gives other checksums for generated columns, and ends a current row in 2106. Those tables are read instead."""
+    found = rows(contents(db, *names))
+    if ENGINE == "mysql":
+        return found
+    read = {
+        "computed": "* FROM computed",
+        "prices": "id, row_start, price, LEAST(row_end, TIMESTAMP '2038-01-01 00:00:00') FROM prices FOR SYSTEM_TIME ALL",
+        "dated": "id, s, a, z, LEAST(e, TIMESTAMP '2038-01-01 00:00:00') FROM dated FOR SYSTEM_TIME ALL",
+    }
+    found = [line for line in found if not line.startswith(tuple(f"rows of .{table}\t" for table in read))]
+    return found + [line for query in read.values() for line in sorted(db.lines(f"SELECT {query}", "gen"))]
+
+
 def adopt(cluster, source):
     cluster.database["server_settings_file"] = cluster.home / "server-settings.yaml"
     cluster.first.regent(*source.adoption(), "--stop")
@@ -93,9 +107,9 @@ def test_migration_into_a_later_version():
         names = [*generate.databases(source.db), "app"]
         cluster.config["move_in"] = source.migration()
         follow(cluster, source)
-        before = contents(source.db, *names)
+        before = rows_in_any_version(source.db, names)
         cut_over(cluster)
-        assert_same(rows(before), rows(contents(cluster.db, *names)))
+        assert_same(before, rows_in_any_version(cluster.db, names))
 
 
 @pytest.mark.engines("postgres")
