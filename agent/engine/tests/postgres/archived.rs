@@ -18,9 +18,14 @@ fn archive(host: &TestHost) -> PathBuf {
 }
 
 /// Slow, away while there is a file `away`, and overwrites nothing.
+///
+/// A primary can die just after it has archived a file, which its successor then offers again. So an identical file is accepted, as
+/// PostgreSQL's manual asks of an archive command.
 fn settings(host: &TestHost) -> Vec<(String, String)> {
     let folder = archive(host).display().to_string();
-    let command = format!("sleep 0.1; mkdir -p {folder}; test ! -e {folder}/away && test ! -f {folder}/%f && cp %p {folder}/%f");
+    let is_same = format!(r#"test "$(cksum < %p)" = "$(cksum < {folder}/%f)""#);
+    let store = format!("if test -f {folder}/%f; then {is_same}; else cp %p {folder}/%f.$$ && mv {folder}/%f.$$ {folder}/%f; fi");
+    let command = format!("sleep 0.1; mkdir -p {folder}; test ! -e {folder}/away && {store}");
     [("archive_mode", "on"), ("archive_command", &command)].map(|(name, value)| (name.to_owned(), value.to_owned())).into()
 }
 
@@ -28,7 +33,7 @@ struct World {
     cluster: Cluster,
     folder: PathBuf,
     rows: i64,
-    left_out: u32,
+    left_out: Vec<String>,
 }
 
 impl World {
@@ -45,7 +50,8 @@ impl World {
         let primary = &self.cluster.members[self.cluster.primary];
         let left_out = &mut self.left_out;
         until_within(3 * LONG, "a complete archive", async || {
-            *left_out += primary.engine.tend_archive(&primary.host, LONG).await.expect("see to the archive").left_out;
+            let archiving = primary.engine.tend_archive(&primary.host, LONG).await.expect("see to the archive");
+            left_out.extend((0..archiving.left_out).map(|_| format!("{:?}", archiving.trouble)));
             let mut session = cluster::superuser(primary.port).await;
             let sql = "SELECT coalesce(current_setting('regent.archived', true), '')";
             let known: String = sqlx::raw_sql(sql).fetch_one(&mut session).await.expect("ask").get_unchecked(0);
@@ -111,7 +117,7 @@ async fn a_restore_ends_on_the_newest_timeline_with_every_row_though_primaries_d
     let cluster = Cluster::with("pg-archived", 3, settings).await;
     let inside = archive(&cluster.members[0].host);
     let folder = cluster.members[0].host.outside(&inside);
-    let mut world = World { cluster, folder, rows: 0, left_out: 0 };
+    let mut world = World { cluster, folder, rows: 0, left_out: Vec::new() };
     world.write().await;
     let before = world.switch().await;
     world.complete(&format!("2 {before}")).await;
@@ -157,5 +163,5 @@ async fn a_restore_ends_on_the_newest_timeline_with_every_row_though_primaries_d
     until("the last rows in the archive", async || if segment.exists() { Ok(()) } else { Err(String::new()) }).await;
     let rows = restore(&world.cluster.members[2], &inside).await;
     assert_eq!(rows, world.rows, "acknowledged rows are missing after the restore");
-    assert_eq!(world.left_out, 2, "the archive refuses what it has");
+    assert_eq!(world.left_out.len(), 2, "only the foreign files are refused: {:#?}", world.left_out);
 }
