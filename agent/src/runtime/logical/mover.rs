@@ -7,6 +7,7 @@ use std::time::Duration;
 use regent_core::logical::{Note, Stage, Step, Voucher, distance, next_step, unready};
 use regent_engine::postgres::{Compared, Logical, Survey};
 use regent_engine::{Engine, EngineError, Fault, Finding, Place};
+use tokio::time::Instant;
 
 use super::rest::Rest;
 use crate::runtime::Shared;
@@ -14,6 +15,8 @@ use crate::runtime::Shared;
 /// Between two turns while something is under way that people wait for; and else, as each asks the old server all its definitions.
 const SOON: Duration = Duration::from_secs(2);
 const SELDOM: Duration = Duration::from_secs(10);
+/// A turn begins no further table after this, so that the source can release its WAL.
+const COMPARING: Duration = Duration::from_secs(30);
 
 pub(super) struct Mover {
     engine: Arc<dyn Engine>,
@@ -30,8 +33,8 @@ pub(super) enum Standing {
     Due(Step),
     /// The subscription of this database has; why, for people.
     Stopped(String, String),
-    /// This database is not yet known to equal the source; why, for people.
-    Unverified(String, String),
+    /// A database is not yet known to equal the source; why, for people.
+    Unverified(String),
     /// What a take-over would wait for.
     Waits(String),
     /// How far behind they are.
@@ -138,12 +141,8 @@ impl Mover {
         for database in note.copies.keys() {
             logical.fill_views(database).await?;
         }
-        for database in note.copies.keys() {
-            if let Some(why) = unverified(database, self.compared.get(database)) {
-                return Ok(Standing::Unverified(database.clone(), why));
-            }
-        }
-        Ok(Standing::Follows(distance(&survey.seen)))
+        let why = note.copies.keys().find_map(|database| unverified(database, self.compared.get(database)));
+        Ok(why.map_or_else(|| Standing::Follows(distance(&survey.seen)), Standing::Unverified))
     }
 
     /// Nothing is made on either server before everything was asked.
@@ -178,16 +177,9 @@ impl Mover {
                 return self.take(shared, logical, note, step).await.map(|()| Duration::ZERO);
             }
             Standing::Unverified(..) if self.rest.lasts() => return logical.confirm().await.map(|()| SOON),
-            Standing::Unverified(database, why) => {
+            Standing::Unverified(why) => {
                 say(&why);
-                let compared = self.compared.entry(database.clone()).or_default();
-                let result = logical.compare(&database, compared).await;
-                // Each attempt may hold up the writers of a table.
-                if result.is_err() || compared.difference.is_some() {
-                    self.rest.begin();
-                }
-                result?;
-                (unverified(&database, Some(compared)).unwrap_or(why), Duration::ZERO)
+                (self.compare(logical, note).await?.unwrap_or(why), Duration::ZERO)
             }
             Standing::Waits(what) => (what, SOON),
             Standing::Follows(distance) => {
@@ -198,6 +190,26 @@ impl Mover {
         say(&words);
         logical.confirm().await?;
         Ok(pause)
+    }
+
+    /// Compares as many databases as fit into one turn. Returns why the first of the others is unverified.
+    async fn compare(&mut self, logical: &Logical, note: &Note) -> Result<Option<String>, EngineError> {
+        let until = Instant::now() + COMPARING;
+        for database in note.copies.keys() {
+            let compared = self.compared.entry(database.clone()).or_default();
+            if !compared.is_complete {
+                let result = logical.compare(database, compared, until).await;
+                // Each attempt may hold up the writers of a table.
+                if result.is_err() || compared.difference.is_some() {
+                    self.rest.begin();
+                }
+                result?;
+            }
+            if let Some(why) = unverified(database, Some(compared)) {
+                return Ok(Some(why));
+            }
+        }
+        Ok(None)
     }
 
     /// The note names a database before anything is done to it, and until nothing of it is left.

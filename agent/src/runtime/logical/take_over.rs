@@ -56,7 +56,7 @@ async fn see_ready(shared: &Shared, mover: &Mover, logical: &Logical, note: &Not
         Stage::Closing | Stage::Opening => Some("the last take-over is being given back".to_owned()),
         Stage::Following => match mover.standing(shared, logical, note).await.map_err(refused)? {
             Standing::Due(step) => Some(step.to_string()),
-            Standing::Stopped(_, what) | Standing::Unverified(_, what) | Standing::Waits(what) => Some(what),
+            Standing::Stopped(_, what) | Standing::Unverified(what) | Standing::Waits(what) => Some(what),
             Standing::Follows(_) => None,
         },
     };

@@ -16,8 +16,6 @@ use crate::error::{EngineError, Fault};
 const DOING: &str = "compare the copy with the old server";
 /// For reading one table.
 const SCAN: Duration = Duration::from_secs(24 * 3600);
-/// No further table is begun after this, so that the caller can look after the migration.
-const TURN: Duration = Duration::from_secs(5);
 /// Writers of a table wait at most this long for its lock to be granted, and as long again for the subscription.
 const HELD: Duration = Duration::from_millis(300);
 const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT";
@@ -40,16 +38,16 @@ struct Sessions<'a> {
 }
 
 impl Logical {
-    /// Compares the next tables of a database whose subscription has copied them all.
+    /// Compares the next tables of a database whose subscription has copied them all. Stops after the table that passes `until`.
     ///
     /// # Errors
     /// A server cannot be asked, or a table was too busy. The next call goes on.
-    pub async fn compare(&self, database: &str, compared: &mut Compared) -> Result<(), EngineError> {
+    pub async fn compare(&self, database: &str, compared: &mut Compared, until: Instant) -> Result<(), EngineError> {
         let reading = |target: Target| patient(compare::exact(target), SCAN);
         let (there, here) = (reading(self.there(database)), reading(self.here(database)));
         // The source releases the lock by itself if this agent stalls.
         let holder = patient(self.there(database), HELD).with("idle_in_transaction_session_timeout", "1s");
-        let (call, began) = (Call::new(DOING, SHORT), Instant::now());
+        let call = Call::new(DOING, SHORT);
         let mut sessions =
             Sessions { there: there.connect(call).await?, here: here.connect(call).await?, holder: holder.connect(call).await? };
         compared.difference = sessions.differing_definition().await?;
@@ -63,7 +61,7 @@ impl Logical {
                 true => drop(compared.equal.insert(table.name)),
                 false => compared.difference = Some(format!("the rows of {}", table.name)),
             }
-            if began.elapsed() > TURN {
+            if Instant::now() > until {
                 return Ok(());
             }
         }
