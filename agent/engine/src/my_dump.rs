@@ -165,9 +165,6 @@ pub(crate) async fn copy_server(source: &mut Source, sink: &mut Sink<'_>, left_o
         sink.run(&format!("CREATE DATABASE IF NOT EXISTS {}{options}", identifier(&database))).await?;
         programs.extend(Program::read_all(&mut source.catalog, &database).await?);
     }
-    if programs.iter().any(|program| program.kind == ProgramKind::View) {
-        create_definers(source, sink, left_out).await?;
-    }
     let mut rows = 0;
     for listed in &tables {
         let table = Table::read(&mut source.catalog, listed.text("db"), listed.text("name")).await?;
@@ -186,26 +183,33 @@ pub(crate) async fn copy_server(source: &mut Source, sink: &mut Sink<'_>, left_o
     Ok(())
 }
 
-/// `CREATE VIEW` checks the definers of what the view reads, and the server has not loaded the copied accounts yet.
-/// These locked stand-ins last only in its memory, because the source's rows replace theirs.
-async fn create_definers(source: &mut Source, sink: &mut Sink<'_>, left_out: &str) -> Result<(), EngineError> {
+/// A locked account in the place of a definer.
+///
+/// `CREATE VIEW` checks the definers of what the view reads, and the server has not loaded the copied accounts by then.
+/// A stand-in lasts only in its memory, because the source's rows replace the stand-in's.
+pub(crate) struct StandIn {
+    pub(crate) account: String,
+    pub(crate) create: [String; 2],
+}
+
+/// For the definers of the source's views and routines.
+pub(crate) async fn stand_ins(source: &mut Session, left_out: &str) -> Result<Vec<StandIn>, EngineError> {
     let definers = format!(
         "SELECT DEFINER FROM information_schema.VIEWS WHERE TABLE_SCHEMA NOT IN {left_out} \
          UNION SELECT DEFINER FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA NOT IN {left_out}"
     );
-    for definer in names(&mut source.catalog, &definers).await? {
-        let (kind, account, options) = match definer.rsplit_once('@').unwrap_or((&definer, "")) {
+    let stand_in = |definer: &String| {
+        let (kind, account, options) = match definer.rsplit_once('@').unwrap_or((definer, "")) {
             (role, "") => ("ROLE", literal(role), ""),
             // The password only satisfies a validation plugin.
             (user, host) => {
                 ("USER", format!("{}@{}", literal(user), literal(host)), "IDENTIFIED BY 'q7!Zx-4Rw#9Kd+2Vm' ACCOUNT LOCK")
             }
         };
-        if sink.session.run(&step(), &format!("SHOW GRANTS FOR {account}")).await.is_err() {
-            sink.run(&format!("CREATE {kind} {account} {options}; GRANT SELECT, EXECUTE, SHOW VIEW ON *.* TO {account}")).await?;
-        }
-    }
-    Ok(())
+        let grant = format!("GRANT SELECT, EXECUTE, SHOW VIEW ON *.* TO {account}");
+        StandIn { create: [format!("CREATE {kind} IF NOT EXISTS {account} {options}"), grant], account }
+    };
+    Ok(names(source, &definers).await?.iter().map(stand_in).collect())
 }
 
 /// Runs `job`, whose server is `reader`, and beside it `fill`, which shuts that server down. `bytes` is the size of the source.

@@ -78,6 +78,11 @@ pub(super) async fn take(
         let mut sink = my_dump::connect_when_ready(&own).await?;
         let mut source = Source::connect(source).await?;
         let position = snapshot(&mut source).await?;
+        for stand_in in my_dump::stand_ins(&mut source.catalog, left_out).await? {
+            if sink.run(&format!("SHOW GRANTS FOR {}", stand_in.account)).await.is_err() {
+                sink.run(&stand_in.create.join("; ")).await?;
+            }
+        }
         my_dump::copy_server(&mut source, &mut sink, left_out).await?;
         sink.run(&format!("SET GLOBAL gtid_slave_pos = {}; {}", literal(&position), finish_sql(&reader, members))).await
     });

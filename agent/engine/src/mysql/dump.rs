@@ -50,6 +50,9 @@ impl Mysql {
         let mut session = source.connect(&call).await?;
         let bytes = my_dump::size(&mut session, &call, KIND).await?;
         let what = my_dump::system_tables(&mut session).await?;
+        // They come first, because the server refuses `CREATE USER` once it has the grant tables of an older series.
+        let stand_ins = my_dump::stand_ins(&mut session, LEFT_OUT).await?.into_iter().flat_map(|stand_in| stand_in.create);
+        let first_accounts = accounts::scratch(&self.config) + &accounts::file(&stand_ins.collect::<Vec<_>>());
         drop(session);
         if my_dump::is_there(host, bytes).await? {
             return Ok(());
@@ -58,7 +61,7 @@ impl Mysql {
         host.ask(Ask::Run(Job::RemoveNew), REMOVE).await?;
         let new = beside(&self.config.data_dir, ".new");
         host.progress(0.0, "making an empty database for the dump");
-        self.initialise_directory(host, DOING, &new, accounts::scratch(&self.config)).await?;
+        self.initialise_directory(host, DOING, &new, first_accounts).await?;
         let fill = Box::pin(async {
             let mut sink = my_dump::connect_when_ready(&self.admin_port).await?;
             let mut source = Source::connect(source).await?;
