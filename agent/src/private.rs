@@ -106,7 +106,7 @@ impl Private {
         let free = || Port::any().context("no free port on 127.0.0.1");
         let ports = [free()?, free()?];
         [settings.port, settings.admin_port] = ports.each_ref().map(|port| port.number);
-        let limits = Some(Limits::new(config.engine, &settings, database));
+        let limits = Some(Limits::new(config.engine, &settings, database, supervisor));
         let engine = engine_of(config.engine, settings)?;
         let socket = run_dir.join("s");
         let mut command = Command::new(std::env::current_exe()?);

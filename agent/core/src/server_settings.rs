@@ -82,6 +82,12 @@ pub fn plain_name(given: &str) -> String {
     given.trim().to_ascii_lowercase().replace('-', "_")
 }
 
+/// The variable that an option sets: its [`plain_name`] without the prefix `loose`.
+#[must_use]
+pub fn variable_name(given: &str) -> String {
+    plain_name(given).trim_start_matches("loose_").to_owned()
+}
+
 /// The settings of PostgreSQL that are Regent's own.
 pub fn owned_by_postgres() -> impl Iterator<Item = &'static str> {
     POSTGRES.split_whitespace()

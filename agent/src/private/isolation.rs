@@ -11,13 +11,13 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use async_trait::async_trait;
 use regent_core::EngineKind;
-use regent_core::server_settings::plain_name;
+use regent_core::server_settings::variable_name;
 use regent_engine::{EngineError, Fault, Host};
 use regent_supervisor::protocol::{Ask, Done, Job, Start, Tool};
 use regent_supervisor::sandbox::{Network, Sandbox};
 
 use super::{keyring, tablespaces};
-use crate::config::Database;
+use crate::config::{Database, Supervisor};
 use crate::restore::beside;
 use crate::supervisor_link::SupervisorLink;
 
@@ -53,14 +53,13 @@ pub(super) struct Limits {
 
 impl Limits {
     /// For the server that `server` describes, on the member that `member` describes.
-    pub(super) fn new(engine: EngineKind, server: &regent_engine::Config, member: &Database) -> Self {
+    pub(super) fn new(engine: EngineKind, server: &regent_engine::Config, member: &Database, supervisor: &Supervisor) -> Self {
         let data = server.data_dir.clone();
         let mut writable = ["", ".new", ".tmp"].map(|end| beside(&data, end)).to_vec();
         writable.extend(regent_engine::homes(server).into_iter().map(|home| home.dir).chain([server.run_dir.clone()]));
         writable.extend(member.sandbox.writable.iter().cloned());
-        writable.extend(keyring::directories(&server.server_settings, &member.data_dir));
-        let is_key_service =
-            |name: &str| KEY_SERVICES.iter().any(|service| plain_name(name).trim_start_matches("loose_").starts_with(service));
+        writable.extend(keyring::directories(&server.server_settings, supervisor, &member.data_dir));
+        let is_key_service = |name: &str| KEY_SERVICES.iter().any(|service| variable_name(name).starts_with(service));
         let is_open = member.sandbox.network || server.server_settings.iter().any(|(name, _)| is_key_service(name));
         let network = if is_open { Network::Open } else { Network::AcceptOnly };
         Self { engine, owns_links: data == member.data_dir, data, sandbox: Sandbox { writable, network } }

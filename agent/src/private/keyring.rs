@@ -3,23 +3,37 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use regent_core::server_settings::plain_name;
+use regent_core::server_settings::variable_name;
+
+use crate::config::Supervisor;
 
 const KINDS: [&str; 2] = ["keyring_file", "keyring_encrypted_file"];
-const PLUGIN_DIRS: [&str; 2] = ["/usr/lib/mysql/plugin", "/usr/lib64/mysql/plugin"];
+const BASE_DIRS: [&str; 2] = ["/usr", "/usr/local/mysql"];
+const PLUGIN_DIRS: [&str; 3] = ["lib/plugin", "lib/mysql/plugin", "lib64/mysql/plugin"];
+
+type Settings<'a> = BTreeMap<String, &'a Path>;
 
 /// The directories of the keyrings that a plugin setting or a component's configuration names, unless they hold the live `data`.
-pub(super) fn directories(settings: &[(String, String)], data: &Path) -> Vec<PathBuf> {
-    let plain = |name: &str| plain_name(name).trim_start_matches("loose_").to_owned();
-    let settings: BTreeMap<String, &Path> = settings.iter().map(|(name, value)| (plain(name), Path::new(value))).collect();
-    let mut files = Vec::new();
+pub(super) fn directories(settings: &[(String, String)], supervisor: &Supervisor, data: &Path) -> Vec<PathBuf> {
+    let settings: Settings<'_> = settings.iter().map(|(name, value)| (variable_name(name), Path::new(value))).collect();
+    let (mut folders, mut files) = (plugin_dirs(&settings, supervisor), Vec::new());
+    folders.push(data.to_owned());
     for kind in KINDS {
         files.extend(settings.get(&format!("{kind}_data")).map(PathBuf::from));
-        let folders = PLUGIN_DIRS.map(Path::new).into_iter().chain(settings.get("plugin_dir").copied()).chain([data]);
-        files.extend(folders.filter_map(|folder| configured(&folder.join(format!("component_{kind}.cnf")))));
+        files.extend(folders.iter().filter_map(|folder| configured(&folder.join(format!("component_{kind}.cnf")))));
     }
     let folders = files.iter().filter_map(|file| file.parent());
     folders.filter(|folder| folder.is_absolute() && !data.starts_with(folder)).map(PathBuf::from).collect()
+}
+
+/// Where packages and tarballs have their plugins, as the agent sees it.
+fn plugin_dirs(settings: &Settings<'_>, supervisor: &Supervisor) -> Vec<PathBuf> {
+    let of_program = supervisor.command.first().and_then(|program| Path::new(program).ancestors().nth(2));
+    let bases = BASE_DIRS.map(Path::new).into_iter().chain(of_program).chain(settings.get("basedir").copied());
+    let folders = bases.flat_map(|base| PLUGIN_DIRS.map(|folder| base.join(folder)));
+    let root = supervisor.root.as_deref().unwrap_or(Path::new("/"));
+    let in_root = |folder: PathBuf| Some(root.join(folder.strip_prefix("/").ok()?));
+    folders.chain(settings.get("plugin_dir").map(PathBuf::from)).filter_map(in_root).collect()
 }
 
 fn configured(file: &Path) -> Option<PathBuf> {
@@ -34,8 +48,12 @@ mod tests {
     #[test]
     fn a_keyring_is_writable_and_the_live_data_never() {
         let data = tempfile::tempdir().unwrap();
-        std::fs::write(data.path().join("component_keyring_file.cnf"), r#"{"path": "/keys/ring"}"#).unwrap();
+        let plugins = data.path().join("opt/mysql/lib/plugin");
+        std::fs::create_dir_all(&plugins).unwrap();
+        std::fs::write(plugins.join("component_keyring_file.cnf"), r#"{"path": "/keys/ring"}"#).unwrap();
+        let command = vec!["/opt/mysql/bin/mysqld".to_owned()];
+        let supervisor = Supervisor { socket: PathBuf::new(), command, user: None, root: Some(data.path().to_owned()) };
         let settings = [("keyring-file-data".to_owned(), data.path().join("ring").display().to_string())];
-        assert_eq!(directories(&settings, data.path()), [Path::new("/keys")]);
+        assert_eq!(directories(&settings, &supervisor, data.path()), [Path::new("/keys")]);
     }
 }

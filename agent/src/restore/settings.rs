@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use regent_core::server_settings::plain_name;
+use regent_core::server_settings::variable_name;
 
 use crate::config::Config;
 
@@ -36,7 +36,7 @@ const ADVISED: [&str; 13] = [
 /// What a base backup records of a member's `server_settings`.
 pub(super) fn recorded(config: &Config) -> Settings {
     let given = config.database.iter().flat_map(|database| &database.server_settings);
-    let plain = given.map(|(name, value)| (plain_name(name).trim_start_matches("loose_").to_owned(), value.trim().to_owned()));
+    let plain = given.map(|(name, value)| (variable_name(name), value.trim().to_owned()));
     plain.filter(|(name, _)| ADVISED.contains(&name.as_str()) || REQUIRED.iter().any(|(required, _)| required == name)).collect()
 }
 
