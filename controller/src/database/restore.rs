@@ -168,9 +168,20 @@ fn wish(asked: &str) -> Option<RestoreWish> {
                 Some(RestoreWish::Before(transaction.trim().to_owned() + &low))
             }
             // Which instants can be had knows the agent.
-            None => text.starts_with(|first: char| first.is_ascii_digit()).then(|| RestoreWish::At(text.to_owned())),
+            None => text.contains(|c: char| c.is_ascii_digit()).then(|| RestoreWish::At(time(asked).to_owned())),
         },
     }
+}
+
+/// Without the `/2` that makes a value count again. The slashes of `2026/11/21` and `Europe/Berlin` stay.
+fn time(asked: &str) -> &str {
+    let is_suffix = |at: &usize| {
+        let (before, after) = (&asked[..*at], &asked[at + 1..]);
+        let word = before.rsplit([' ', '[']).next().unwrap_or_default();
+        let in_zone = word != "UTC" && [word, after].iter().all(|text| text.starts_with(char::is_uppercase));
+        !in_zone && (before.contains(':') || !after.contains(':'))
+    };
+    asked[..asked.match_indices('/').map(|(at, _)| at).find(is_suffix).unwrap_or(asked.len())].trim()
 }
 
 /// Who is asked, as `regentctl restore` chooses: whoever keeps something decides about it, else whoever makes backups.
@@ -318,6 +329,9 @@ mod tests {
             ("before 705/2", Some(RestoreWish::Before("705".to_owned()))),
             ("before 0/1A2B3C4D/2", Some(RestoreWish::Before("0/1A2B3C4D".to_owned()))),
             ("2026-11-21 10:00:00+01/again", Some(RestoreWish::At("2026-11-21 10:00:00+01".to_owned()))),
+            ("2026/11/21 10:00:00 Europe/Berlin/2", Some(RestoreWish::At("2026/11/21 10:00:00 Europe/Berlin".to_owned()))),
+            ("2026-11-21T10:00:00Z/INC-7", Some(RestoreWish::At("2026-11-21T10:00:00Z".to_owned()))),
+            ("@1795255200/2", Some(RestoreWish::At("@1795255200".to_owned()))),
             ("yesterday", None),
             ("", None),
         ] {
