@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
 use kube::api::DynamicObject;
 use regent_core::versions::Version;
@@ -185,12 +186,22 @@ pub(super) fn claim(snapshot: &str, size: &str, class: Option<&str>) -> Value {
     claim
 }
 
+/// Makes a snapshot go with its `Backup`.
+pub(super) fn owned_by(backup: &str, uid: &str) -> OwnerReference {
+    OwnerReference {
+        api_version: Kind::Backup.api_version().to_owned(),
+        kind: Kind::Backup.as_str().to_owned(),
+        name: backup.to_owned(),
+        uid: uid.to_owned(),
+        controller: Some(true),
+        block_owner_deletion: None,
+    }
+}
+
 /// What asks the storage for a snapshot of the volume of `pod`, whose server is of `version`. It goes with `backup`.
 fn snapshot(backup: &Backup, pod: &str, version: &str) -> Object {
     let name = backup.name_any();
-    let owner = json!({
-        "apiVersion": Kind::Backup.api_version(), "kind": Kind::Backup.as_str(), "name": name, "uid": backup.metadata.uid, "controller": true,
-    });
+    let owner = owned_by(&name, &backup.uid().unwrap_or_default());
     let mut body = json!({
         "apiVersion": Kind::VolumeSnapshot.api_version(), "kind": Kind::VolumeSnapshot.as_str(),
         "metadata": {

@@ -132,6 +132,28 @@ async fn from_can_be_removed_and_not_changed() {
 }
 
 #[tokio::test]
+async fn a_backup_that_is_recreated_without_status_and_uid_keeps_its_base_backup() {
+    let Some(world) = world_with_kind().await else { return };
+    let spec = json!({ "engine": "postgres", "backup": { "store": "s3://a/b" } });
+    let (shop, backups) = (make(&world, "shop", spec).await.unwrap(), world.api::<Backup>());
+    let manifest = |annotations: Value| -> Backup {
+        from(json!({ "metadata": { "name": "kept", "annotations": annotations }, "spec": { "database": "shop" } }))
+    };
+    backups.create(&PostParams::default(), &manifest(json!({}))).await.unwrap();
+    let taken = json!({ "status": { "state": "Verified", "id": "b1", "at": "2026-01-01T00:00:00Z" } });
+    backups.patch_status("kept", &PatchParams::default(), &Patch::Merge(taken)).await.unwrap();
+    see_to(&world.client, &shop, NO_AGENT).await.unwrap();
+
+    let saved = backups.get("kept").await.unwrap();
+    let release = Patch::Merge(json!({ "metadata": { "finalizers": null } }));
+    backups.patch("kept", &PatchParams::default(), &release).await.unwrap();
+    backups.delete("kept", &Default::default()).await.unwrap();
+    backups.create(&PostParams::default(), &manifest(json!(saved.annotations()))).await.unwrap();
+    see_to(&world.client, &shop, NO_AGENT).await.unwrap();
+    assert_eq!(backups.get("kept").await.unwrap().status.unwrap().id, "b1");
+}
+
+#[tokio::test]
 async fn an_object_of_somebody_else_is_left_as_it_is() {
     let Some(world) = world_with_kind().await else { return };
     let theirs: ServiceAccount = from(json!({ "metadata": { "name": "shop", "labels": { "team": "a" } } }));

@@ -2,7 +2,6 @@
 
 use hyper::StatusCode;
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, ListParams};
 use serde_json::{Value, json};
 
@@ -12,7 +11,7 @@ use crate::cluster::agents::AgentError;
 use crate::cluster::api::Objects;
 use crate::cluster::objects::{Kind, Object};
 use crate::database::backup::BackupState;
-use crate::database::snapshots::{Order, is_orphan, job};
+use crate::database::snapshots::{Order, is_orphan, job, owned_by};
 use crate::inject::trial;
 
 const UNKNOWN: &str = "this Kubernetes has no VolumeSnapshots: install the snapshot-controller and a CSI driver that takes them, or say \
@@ -29,14 +28,7 @@ impl Hands<'_> {
             Err(error) if error.code() != Some(404) => return Err(error),
             _ => return Ok(()),
         };
-        snapshot.metadata.owner_references = Some(vec![OwnerReference {
-            api_version: Kind::Backup.api_version().to_owned(),
-            kind: Kind::Backup.as_str().to_owned(),
-            name: backup.to_owned(),
-            uid: uid.to_owned(),
-            controller: Some(true),
-            block_owner_deletion: None,
-        }]);
+        snapshot.metadata.owner_references = Some(vec![owned_by(backup, uid)]);
         objects.replace(Kind::VolumeSnapshot, &snapshot).await
     }
 
