@@ -44,6 +44,7 @@ mod react;
 mod renewal;
 pub(crate) mod restoring;
 mod routing;
+mod scheduled_events;
 mod shared;
 mod site;
 mod snapshot;

@@ -26,6 +26,8 @@ VERSION = {"oldest": VERSIONS[0], "newest": VERSIONS[-1]}[os.environ.get("SERVER
 
 WORK = Path(tempfile.mkdtemp(prefix="regent-data."))
 WORK.chmod(0o755)
+# The servers' root file systems have only /tmp.
+os.environ.pop("TMPDIR", None)
 (WORK / "password").write_text(PASSWORD)
 _claims: list[socket.socket] = []
 

@@ -2,6 +2,8 @@
 
 import re
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
 
 import generate
 import pytest
@@ -273,9 +275,9 @@ def test_a_server_without_its_settings_file_is_a_standing_warning():
 @family
 def test_readers_of_a_column_may_read_its_copy(cluster):
     db = cluster.db
-    db.sql("CREATE DATABASE g; CREATE TABLE g.t (id INT, secret INT); CREATE USER rep; GRANT SELECT (id) ON g.t TO rep")
-    cluster.restore(f"--at={cluster.archived()}", "--only=g.t")
-    assert "GRANT SELECT (`id`) ON `g_restored`.`t`" in db.sql("SHOW GRANTS FOR rep")
+    db.sql("CREATE DATABASE r; CREATE TABLE r.t (id INT, secret INT); CREATE USER rep; GRANT SELECT (id) ON r.t TO rep")
+    cluster.restore(f"--at={cluster.archived()}", "--only=r.t")
+    assert "GRANT SELECT (`id`) ON `r_restored`.`t`" in db.sql("SHOW GRANTS FOR rep")
 
 
 @pytest.mark.engines("mariadb")
@@ -285,3 +287,76 @@ def test_the_file_of_a_dropped_table_loads_beside_its_sequence(cluster):
     cluster.restore(f"--at={cluster.archived()}", "--only=app.numbered", "--into-file", WORK / "numbered.sql")
     db.sql("DROP TABLE numbered;" + (WORK / "numbered.sql").read_text())
     assert db.lines("INSERT INTO numbered VALUES (); SELECT id FROM numbered") == ["1", "2"]
+
+
+@family
+def test_a_disabled_event_stays_disabled_after_a_switchover_and_in_the_backup_of_a_replica():
+    def assert_statuses(db):
+        statuses = "SELECT EVENT_NAME, STATUS FROM information_schema.EVENTS ORDER BY 1"
+        wait_for("the primary to resume its events", lambda: "SIDE_DISABLED" not in db.sql(statuses))
+        assert db.lines(statuses) == ["Päu'sed\tDISABLED", "runs\tENABLED"]
+
+    with Cluster(members=2) as cluster, Cluster(backups=False) as new:
+        cluster.start().wait_for_base()
+        for name in ("Päu'sed", "runs"):
+            cluster.db.sql(f"CREATE EVENT `{name}` ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DISABLE DO SELECT 1")
+        former = cluster.primary()
+        cluster.ctl("switchover", "--yes")
+        cluster.wait_healthy()
+        former.regent("backup")
+        cluster.db.sql("ALTER EVENT runs ENABLE")
+        at = cluster.archived()
+        assert_statuses(cluster.db)
+        new.restore_from(cluster, f"--at={at}")
+        assert_statuses(new.start().db)
+
+
+@family
+def test_a_copy_keeps_what_neither_a_dump_nor_a_checksum_shows(cluster):
+    db = cluster.db
+    db.sql("CREATE DATABASE h; CREATE TABLE h.f (a FLOAT NOT NULL DEFAULT 1.2345678, b FLOAT DEFAULT 7.6543219)")
+    look = "INSERT INTO f VALUES (); SELECT a * 1e0, b * 1e0 FROM f;"
+    if ENGINE == "mysql":
+        db.sql(
+            """CREATE TABLE s (a BIT(1), b BIT(64), c BLOB, d TINYBLOB, e LONGBLOB, u BINARY(16), t TIMESTAMP, n DATETIME);
+            INSERT INTO s VALUES (1, ~0, REPEAT(x'00ff', 99), '', x'80', RANDOM_BYTES(16), NOW(), NOW());
+            CREATE TABLE j (v JSON);
+            INSERT INTO j SELECT JSON_OBJECT('z', JSON_ARRAY(JSON_ARRAY(a, JSON_OBJECT('t', t, 'n', n)), b, JSON_ARRAY(c, d)),
+              'aa', JSON_OBJECT('e', e, 'same', JSON_ARRAY(1.5, 1.5e0, DATE '2026-01-02', '2026-01-02')), 'uuu', u) FROM s""",
+            "h",
+        )
+        leaves = "JSON_TABLE(JSON_EXTRACT(v, '$**[*]', '$**.*'), '$[*]' COLUMNS (leaf JSON PATH '$')) leaves"
+        look += f"SELECT leaf, JSON_TYPE(leaf) FROM j, {leaves}"
+    cluster.restore(f"--at={cluster.archived()}", "--only=h")
+    assert db.lines(look, "h_restored") == db.lines(look, "h")
+
+
+@pytest.fixture
+def encrypting():
+    keys = directory() / "keys"
+    with Cluster() as cluster, ExitStack() as cleanup:
+        root, settings = cluster.install.root, cluster.database["server_settings"]
+        if ENGINE == "mariadb":
+            keys.write_text(f"1;{'a7' * 32}\n")
+            settings |= {"plugin_load_add": "file_key_management", "file_key_management_filename": keys}
+        else:
+            places = ("/usr/lib/mysql/plugin", "/opt/servers/lib/plugin")
+            plugins = settings["plugin_dir"] = next(place for place in places if Path(f"{root}{place}").exists())
+            Path(f"{root}{plugins}/component_keyring_file.cnf").write_text(f'{{"path": "{keys}", "read_only": false}}')
+            manifest = Path(f"{root}{cluster.install.server}.my")
+            manifest.write_text('{"components": "file://component_keyring_file"}')
+            cleanup.callback(manifest.unlink)
+        yield cluster.start()
+
+
+@family
+def test_a_temporary_server_opens_encrypted_tables(encrypting):
+    db, option = encrypting.db, "ENCRYPTION = 'Y'" if ENGINE == "mysql" else "ENCRYPTED = YES"
+    db.sql(f"CREATE DATABASE e; CREATE TABLE e.t (n INT) {option}; INSERT INTO e.t VALUES (1)")
+    encrypting.back_up()
+    db.sql(f"CREATE TABLE e.late (n INT) {option}; INSERT INTO e.late VALUES (2)")
+    before = contents(db, "e")
+    encrypting.restore(f"--at={encrypting.archived()}", "--only=e")
+    encrypting.restart()
+    for name in ("e", "e_restored"):
+        assert_same(before, contents(db, name))

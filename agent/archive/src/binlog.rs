@@ -19,11 +19,10 @@ use jiff::Timestamp;
 use regent_core::EngineKind;
 use regent_core::position::Position;
 
-pub(crate) use directories::blank_directories;
 use events::{ends, list, mariadb, number, previous, tagged, untagged};
 pub(crate) use gtid::Gtid;
 use gtid::join;
-pub(crate) use scheduled::track_disabled_events;
+pub(crate) use statements::prepare_replay;
 
 /// How a binary log begins.
 const MAGIC: [u8; 4] = [0xfe, b'b', b'i', b'n'];

@@ -5,13 +5,13 @@
 //!   MySQL, MariaDB   relay.000001, relay.000002 …      as if a primary had sent it: the applier takes it from there
 //! ```
 
-use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, lchown};
 use std::path::Path;
 
 use regent_core::position::{Lsn, Position, WalPosition};
+use regent_engine::alone::Handover;
 
 use crate::error::Error;
 use crate::place::Log;
@@ -31,25 +31,19 @@ const RELAY_LOG: &str = "relay";
 ///
 /// A file cannot be moved or written.
 pub fn lay(log: &Log, data: &Path) -> Result<(), Error> {
-    match &log.reaches {
-        Position::Postgres(reaches) => lay_wal(log, reaches, &data.join("pg_wal")),
-        Position::Mysql(_) | Position::Mariadb(_) => lay_relay_logs(log, data),
-    }
+    prepare(log, data).map(drop)
 }
 
-/// The scheduled events that `log` leaves disabled: database and name, in lower case. Call it before [`lay`].
+/// As [`lay`]. Returns what the log says about the handover.
 ///
 /// # Errors
 ///
-/// A file cannot be read.
-pub fn disabled_events(log: &Log) -> Result<BTreeSet<(String, String)>, Error> {
-    let mut disabled = BTreeSet::new();
-    if !matches!(log.reaches, Position::Postgres(_)) {
-        for file in &log.files {
-            crate::binlog::track_disabled_events(file, &mut disabled).map_err(Error::local("read", file))?;
-        }
+/// A file cannot be moved or written.
+pub fn prepare(log: &Log, data: &Path) -> Result<Handover, Error> {
+    match &log.reaches {
+        Position::Postgres(reaches) => lay_wal(log, reaches, &data.join("pg_wal")).map(|()| Handover::default()),
+        Position::Mysql(_) | Position::Mariadb(_) => lay_relay_logs(log, data),
     }
-    Ok(disabled)
 }
 
 /// Removes by what a server, or its supervisor, knows again whose data these are: they begin a life of their own.
@@ -133,17 +127,18 @@ fn fill_up(segment: &Path) -> io::Result<()> {
     file.set_len(size)
 }
 
-fn lay_relay_logs(log: &Log, data: &Path) -> Result<(), Error> {
-    let mut index = String::new();
+fn lay_relay_logs(log: &Log, data: &Path) -> Result<Handover, Error> {
+    let (mut index, mut handover) = (String::new(), Handover::default());
     for (number, file) in log.files.iter().enumerate() {
         let name = format!("{RELAY_LOG}.{:06}", number + 1);
         let target = data.join(&name);
         fs::rename(file, &target).map_err(Error::local("move the log to", &target))?;
-        crate::binlog::blank_directories(&target).map_err(Error::local("edit", &target))?;
+        crate::binlog::prepare_replay(&target, &mut handover.is_event_disabled).map_err(Error::local("edit", &target))?;
         index.push_str(&format!("./{name}\n"));
     }
     let path = data.join(format!("{RELAY_LOG}.index"));
-    fs::write(&path, index).map_err(Error::local("write", &path))
+    fs::write(&path, index).map_err(Error::local("write", &path))?;
+    Ok(handover)
 }
 
 #[cfg(test)]

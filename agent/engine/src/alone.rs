@@ -37,8 +37,8 @@ pub struct Replayed {
 pub struct Handover {
     /// Disable all scheduled events.
     pub hold_events: bool,
-    /// Scheduled events that the replayed log has disabled: database and name, in lower case.
-    pub disabled_events: std::collections::BTreeSet<(String, String)>,
+    /// The last status that the replayed log gave each scheduled event, by database and name in lower case.
+    pub is_event_disabled: std::collections::BTreeMap<(String, String), bool>,
     /// [`Alone::invalid_databases`] of the base backup; `None` if unknown.
     pub invalid_in_base: Option<Vec<u32>>,
 }

@@ -28,6 +28,7 @@ mod my_counts;
 mod my_dump;
 mod my_events;
 mod my_homes;
+mod my_json;
 mod my_kept_log;
 mod my_lock;
 mod my_part;
@@ -37,6 +38,7 @@ mod my_rights;
 mod my_session;
 mod my_setup;
 mod my_tls;
+pub mod my_tokens;
 pub mod mysql;
 mod outside;
 pub mod part;
@@ -427,6 +429,14 @@ pub trait Engine: Send + Sync {
     /// # Errors
     /// As [`Engine::status`].
     async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError>;
+
+    /// On a primary: records which scheduled events are disabled, so that promotions and restores leave them disabled.
+    ///
+    /// # Errors
+    /// As [`Engine::status`]. A write that is late goes on.
+    async fn record_events(&self, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
 
     // === the sync set, on the serving primary ===
 

@@ -55,7 +55,7 @@ use tokio::task::JoinHandle;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::my_session::{Call, Kept, Lease, Session, SqlError, Target};
-use crate::{my_brake, my_homes, my_kept_log, my_places};
+use crate::{my_brake, my_events, my_homes, my_kept_log, my_places};
 use heard::Heard;
 
 /// The local MariaDB server.
@@ -86,6 +86,7 @@ pub struct Mariadb {
     logs: my_kept_log::Found,
     places: my_places::Places,
     brake: my_brake::Brake,
+    events: my_events::Events,
     parts: crate::my_part::PartialRestore,
     reviewed: StdMutex<review::Known>,
 }
@@ -106,6 +107,7 @@ impl Mariadb {
         }
         let target = |port| Target::new("127.0.0.1", port, accounts::ADMIN, &config.admin_password).without_tls();
         let kept = || Kept::new(target(config.admin_port).silent());
+        let logged_write = Arc::default();
         Ok(Self {
             control: Arc::new(kept()),
             watch: kept(),
@@ -113,7 +115,8 @@ impl Mariadb {
             client: target(config.port),
             logged: target(config.admin_port),
             marker: Mutex::new(None),
-            logged_write: Arc::default(),
+            events: my_events::Events::new(target(config.admin_port), Arc::clone(&logged_write)),
+            logged_write,
             held: Mutex::default(),
             heard: StdMutex::default(),
             replayed: AtomicBool::new(false),

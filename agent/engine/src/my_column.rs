@@ -2,9 +2,10 @@
 //!
 //! `regentctl verify` and every logical copy compare tables by this digest.
 
+use crate::my_json;
 use crate::my_session::{Row, identifier, literal};
 
-/// Version 1 hashes `FLOAT` exactly, and includes the history of system-versioned tables.
+/// Version 1 hashes `FLOAT` and JSON exactly, and includes the history of system-versioned tables.
 pub(crate) const DIGEST_VERSION: u8 = 1;
 /// The `row_end` of a current row before MariaDB 11.5, and from then on.
 pub(crate) const CURRENT_ROW_END: [&str; 2] = ["'2038-01-19 03:14:07.999999'", "'2106-02-07 06:28:15.999999'"];
@@ -138,7 +139,8 @@ impl Column {
         let exact = self.exact();
         let value = match self.kind {
             Kind::Number | Kind::Float | Kind::Double | Kind::Time | Kind::Ordinal | Kind::RowEnd => exact,
-            Kind::Text | Kind::Bytes | Kind::Vector | Kind::Large | Kind::Json | Kind::Other => format!("CRC32({exact})"),
+            Kind::Json => my_json::digest(&exact),
+            Kind::Text | Kind::Bytes | Kind::Vector | Kind::Large | Kind::Other => format!("CRC32({exact})"),
         };
         format!("IFNULL({value}, 'N')")
     }

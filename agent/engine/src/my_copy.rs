@@ -4,17 +4,16 @@
 //! cannot be shared either. This copy reads stored values, and compares each table with its source in the snapshot that it read.
 
 mod create_table;
-mod json;
 mod program;
 mod rows;
 mod sink;
 mod table;
-mod tokens;
 
 use std::time::Duration;
 
 use crate::error::{EngineError, Fault};
 use crate::my_session::{Call, Session, Target, identifier, literal};
+use crate::my_tokens;
 
 pub(crate) use program::{Kind as ProgramKind, Program};
 pub(crate) use sink::Sink;
@@ -79,7 +78,7 @@ impl Source {
     /// What follows the name in the `CREATE DATABASE` statement.
     pub(crate) async fn database_options(&mut self, database: &str) -> Result<String, EngineError> {
         let row = self.catalog.raw_row(&step(), &format!("SHOW CREATE DATABASE {}", identifier(database))).await?;
-        Ok(tokens::split(&row.text(1)).into_iter().skip_while(|token| !token.starts_with('`')).skip(1).collect())
+        Ok(my_tokens::split(&row.text(1)).into_iter().skip_while(|token| !token.starts_with('`')).skip(1).collect())
     }
 
     /// Creates a table in the sink's database, fills it, and compares it. Returns the number of rows.

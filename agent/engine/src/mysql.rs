@@ -91,6 +91,7 @@ pub struct Mysql {
     logs: my_kept_log::Found,
     places: my_places::Places,
     brake: my_brake::Brake,
+    events: my_events::Events,
     parts: crate::my_part::PartialRestore,
 }
 
@@ -114,6 +115,8 @@ impl Mysql {
             marker: Kept::new(admin_port.clone()),
             needs_tls: false.into(),
             client_port: Target::new("127.0.0.1", config.port, AGENT, &config.admin_password),
+            // `super_read_only` binds the agent too: no write comes after a demotion.
+            events: my_events::Events::new(admin_port.clone(), Arc::default()),
             admin_port,
             logins: logins::Logins::new(&config),
             channel_left: AtomicBool::new(false),
@@ -304,8 +307,7 @@ impl Engine for Mysql {
 
     async fn promote(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
         self.become_writable(rule, &Call::new("promote", deadline)).await?;
-        // `super_read_only` binds the agent too: no write comes after a demotion.
-        my_events::enable_later(self.admin_port.clone(), Arc::default());
+        self.events.resume_later();
         self.logins.make();
         Ok(())
     }
@@ -330,6 +332,10 @@ impl Engine for Mysql {
             self.logins.make();
         }
         Ok(())
+    }
+
+    async fn record_events(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.events.record(&self.status, deadline).await
     }
 
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {

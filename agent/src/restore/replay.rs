@@ -162,10 +162,9 @@ async fn watch(server: &Private, alone: &dyn Alone, (from, to): (&Position, &Pos
 pub(super) async fn lay(log: &Log, data: &std::path::Path) -> anyhow::Result<Handover> {
     let (data, log) = (data.to_owned(), log.clone());
     let laid = tokio::task::spawn_blocking(move || {
-        let disabled_events = log_files::disabled_events(&log)?;
         log_files::forget_owner(&data)?;
-        log_files::lay(&log, &data)?;
-        log_files::give(&data).map(|()| Handover { disabled_events, ..Handover::default() })
+        let handover = log_files::prepare(&log, &data)?;
+        log_files::give(&data).map(|()| handover)
     });
     Ok(laid.await??)
 }

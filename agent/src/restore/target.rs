@@ -155,7 +155,7 @@ impl Target {
         let told = |progress| teller.tell(progress);
         let fetched = async { place.fetch_log(plan, &self.log, &told).await.map_err(anyhow::Error::from) };
         let log = self.guard(Box::pin(fetched)).await?;
-        teller.done(&format!("{} files", log.files.len()));
+        teller.done(&format!("files: {}", log.files.len()));
         let handover = replay::lay(&log, &self.data).await?;
         Ok((log, handover))
     }

@@ -194,7 +194,7 @@ async fn fill(args: &Args, config: &Config, server: &Private, mut begun: Begun, 
     remove(&folder)?;
     room::see(data, plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum())?;
     let log = place.fetch_log(&plan, &folder, &|progress| teller.tell(progress)).await?;
-    teller.done(&format!("{} files", log.files.len()));
+    teller.done(&format!("files: {}", log.files.len()));
     begun.aim(&config.directory, &log.reaches)?;
     let handover = replay::lay(&log, data).await?;
     let held = replay::run(server, &copy.held, &log, (made, 0), (Interrupted::GoesOn, &handover)).await?.report();

@@ -97,8 +97,10 @@ pub(super) async fn answer(engine: Option<&dyn Engine>, check: Check) -> Readine
 
 /// Waits for the writes that are running now, as a demotion would, but without holding up new ones.
 async fn check_primary(engine: &dyn Engine) -> Result<Readiness, EngineError> {
-    let mut writers = engine.writers(QUERY).await?;
     let until = Instant::now() + LIMIT;
+    // A maintenance script may have disabled an event just now.
+    super::scheduled_events::record(engine).await;
+    let mut writers = engine.writers(QUERY).await?;
     while !writers.is_empty() && Instant::now() < until {
         sleep(POLL).await;
         let before = std::mem::replace(&mut writers, engine.writers(QUERY).await?);

@@ -74,6 +74,7 @@ impl Prober {
         tokio::spawn(self.clone().clients());
         tokio::spawn(self.clone().counts());
         tokio::spawn(self.clone().dead_clients());
+        tokio::spawn(self.clone().scheduled_events());
         tokio::spawn(self.clone().crowd());
         tokio::spawn(self.clone().brake());
         tokio::spawn(self.clone().drain());

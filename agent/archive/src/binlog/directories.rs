@@ -2,19 +2,11 @@
 //!
 //! The SQL mode `NO_DIR_IN_CREATE` cannot do this. It fails under strict mode on MariaDB, and replayed routines would store it.
 
-use std::io;
-use std::path::Path;
-
-use super::statements::{self, tokens};
-
-/// Edits the file in place.
-pub(crate) fn blank_directories(path: &Path) -> io::Result<()> {
-    statements::visit(path, |_, sql| blank(sql))
-}
+use regent_engine::my_tokens::significant;
 
 /// Returns whether the statement had such an option.
-fn blank(sql: &mut [u8]) -> bool {
-    let tokens = tokens(sql);
+pub(super) fn blank(sql: &mut [u8]) -> bool {
+    let tokens = significant(sql);
     let upper = sql.to_ascii_uppercase();
     let word = |index: usize| tokens.get(index).map_or(&[][..], |token| &upper[token.clone()]);
     let is_prefix = |word: &&[u8]| matches!(*word, b"CREATE" | b"ALTER" | b"OR" | b"REPLACE" | b"ONLINE" | b"IGNORE");

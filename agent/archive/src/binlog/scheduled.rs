@@ -1,24 +1,16 @@
-//! Finds the scheduled events that a binary log leaves disabled. An applier gives enabled and disabled events the same status.
+//! Tracks the statuses that a binary log gives to scheduled events. An applier gives enabled and disabled events the same one.
 
-use std::collections::BTreeSet;
-use std::io;
-use std::path::Path;
+use std::collections::BTreeMap;
 
-use super::statements::{self, tokens};
+use regent_engine::my_tokens::{significant, unquoted};
 
-/// Database and name, in lower case.
-type Events = BTreeSet<(String, String)>;
+/// Whether a scheduled event is disabled, by database and name in lower case.
+pub(crate) type IsDisabled = BTreeMap<(String, String), bool>;
 
-/// Applies the statements of one file to the set of `disabled` events.
-pub(crate) fn track_disabled_events(path: &Path, disabled: &mut Events) -> io::Result<()> {
-    statements::visit(path, |database, sql| {
-        track(&String::from_utf8_lossy(database).to_lowercase(), sql, disabled);
-        false
-    })
-}
-
-fn track(database: &str, sql: &[u8], disabled: &mut Events) -> Option<()> {
-    let words: Vec<String> = tokens(sql).into_iter().map(|token| String::from_utf8_lossy(&sql[token]).to_lowercase()).collect();
+/// `None` if the statement is not about an event.
+pub(super) fn track(database: &str, sql: &[u8], events: &mut IsDisabled) -> Option<()> {
+    let words: Vec<String> =
+        significant(sql).into_iter().map(|token| String::from_utf8_lossy(&sql[token]).to_lowercase()).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let is_prefix = |word: &str| {
         matches!(word, "create" | "alter" | "drop" | "or" | "replace" | "definer") || !word.starts_with(char::is_alphabetic)
@@ -29,30 +21,26 @@ fn track(database: &str, sql: &[u8], disabled: &mut Events) -> Option<()> {
         _ => return None,
     };
     let (mut event, mut rest) = name(database, rest)?;
-    let mut is_disabled = disabled.remove(&event) && keeps_status;
+    let mut is_disabled = if keeps_status { events.remove(&event) } else { Some(false) };
     loop {
         match rest {
             [] | ["do", ..] => break,
             ["rename", "to", new @ ..] => event = name(database, new)?.0,
-            ["enable", ..] | ["disable", "on", ..] => is_disabled = false,
-            ["disable", ..] => is_disabled = true,
+            ["enable", ..] | ["disable", "on", ..] => is_disabled = Some(false),
+            ["disable", ..] => is_disabled = Some(true),
             _ => {}
         }
         rest = &rest[1..];
     }
-    disabled.extend(is_disabled.then_some(event));
+    events.extend(Some(event).zip(is_disabled));
     Some(())
 }
 
 /// The name with which `words` begin, and the words after it.
 fn name<'a>(database: &str, words: &'a [&'a str]) -> Option<((String, String), &'a [&'a str])> {
-    let plain = |word: &str| {
-        let unquote = |quote: &str| Some(word.strip_prefix(quote)?.strip_suffix(quote)?.replace(&quote.repeat(2), quote));
-        unquote("`").or_else(|| unquote("\"")).unwrap_or_else(|| word.to_owned())
-    };
     match words {
-        [database, ".", name, rest @ ..] => Some(((plain(database), plain(name)), rest)),
-        [name, rest @ ..] => Some(((database.to_owned(), plain(name)), rest)),
+        [database, ".", name, rest @ ..] => Some(((unquoted(database), unquoted(name)), rest)),
+        [name, rest @ ..] => Some(((database.to_owned(), unquoted(name)), rest)),
         [] => None,
     }
 }
@@ -63,17 +51,19 @@ mod tests {
 
     #[test]
     fn the_last_status_that_a_statement_gave_counts() {
-        let mut disabled = Events::new();
+        let mut events = IsDisabled::new();
         for sql in [
             "CREATE DEFINER=`a`@`%` EVENT `pa``used` ON SCHEDULE EVERY 1 DAY DISABLE DO SELECT 1",
             "CREATE EVENT runs ON SCHEDULE EVERY 1 DAY COMMENT 'disable' DO ALTER TABLE t DISABLE KEYS",
             "ALTER EVENT resumed DISABLE",
             "ALTER EVENT shop.Resumed ENABLE",
             "ALTER EVENT `pa``used` RENAME TO old.paused",
+            "ALTER EVENT unknown COMMENT 'has its status from the base backup'",
             "ALTER TABLE event DISABLE KEYS",
         ] {
-            track("shop", sql.as_bytes(), &mut disabled);
+            track("shop", sql.as_bytes(), &mut events);
         }
-        assert_eq!(disabled, [("old".to_owned(), "paused".to_owned())].into());
+        let expected = [("old", "paused", true), ("shop", "resumed", false), ("shop", "runs", false)];
+        assert_eq!(events, expected.map(|(db, name, is_disabled)| ((db.to_owned(), name.to_owned()), is_disabled)).into());
     }
 }

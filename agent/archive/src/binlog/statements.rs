@@ -1,18 +1,26 @@
-//! The SQL statements in a binary log.
+//! Reads and edits the SQL statements in a relay log.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _};
-use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use super::events::number;
-use super::{HEADER, MAGIC, kind};
+use super::scheduled::{self, IsDisabled};
+use super::{HEADER, MAGIC, directories, kind};
 
 static CRC: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISO_HDLC);
 
+/// Blanks the directory options in the file, and adds the statuses that it gives to scheduled events.
+pub(crate) fn prepare_replay(path: &Path, events: &mut IsDisabled) -> io::Result<()> {
+    visit(path, |database, sql| {
+        scheduled::track(&String::from_utf8_lossy(database).to_lowercase(), sql, events);
+        directories::blank(sql)
+    })
+}
+
 /// Calls `visitor` with the default database and the text of each statement. It returns whether it has edited the text.
-pub(super) fn visit(path: &Path, mut visitor: impl FnMut(&[u8], &mut [u8]) -> bool) -> io::Result<()> {
+fn visit(path: &Path, mut visitor: impl FnMut(&[u8], &mut [u8]) -> bool) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(path)?;
     let (mut reader, mut offset) = (BufReader::new(&file), MAGIC.len() as u64);
     reader.seek_relative(offset.cast_signed())?;
@@ -47,37 +55,4 @@ fn edit(event: &mut [u8], visitor: &mut impl FnMut(&[u8], &mut [u8]) -> bool) ->
         }
         _ => visit(event),
     }
-}
-
-/// Words, quoted texts and single signs. Comments are skipped, except those that the server executes.
-pub(super) fn tokens(sql: &[u8]) -> Vec<Range<usize>> {
-    let (mut tokens, mut at) = (Vec::new(), 0);
-    while at < sql.len() {
-        let rest = &sql[at..];
-        let through = |end: &[u8]| rest.windows(end.len()).position(|some| some == end).map_or(rest.len(), |at| at + end.len());
-        let word = rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..)).count();
-        let (length, counts) = match rest {
-            [b'/', b'*', b'!', ..] | [b'/', b'*', b'M', b'!', ..] => (through(b"!"), false),
-            [b'/', b'*', ..] => (through(b"*/"), false),
-            [b'#', ..] | [b'-', b'-', 0..=b' ', ..] => (through(b"\n"), false),
-            [b'\'' | b'"' | b'`', ..] => (quoted(rest), true),
-            _ => (word.max(1), !rest[0].is_ascii_whitespace()),
-        };
-        tokens.extend(counts.then_some(at..at + length));
-        at += length;
-    }
-    tokens
-}
-
-/// The length of the quoted text with which `sql` begins.
-fn quoted(sql: &[u8]) -> usize {
-    let (quote, mut at) = (sql[0], 1);
-    while let Some(&byte) = sql.get(at) {
-        let escapes = (byte == b'\\' && quote != b'`') || (byte == quote && sql.get(at + 1) == Some(&quote));
-        if byte == quote && !escapes {
-            return at + 1;
-        }
-        at += 1 + usize::from(escapes);
-    }
-    sql.len()
 }

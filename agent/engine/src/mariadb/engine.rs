@@ -209,6 +209,10 @@ impl Engine for Mariadb {
         if open { Ok(()) } else { write::end_clients(&mut sql, &call).await }
     }
 
+    async fn record_events(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.events.record(&self.watch, deadline).await
+    }
+
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
         my_clients::close_remote(EngineKind::Mariadb, &self.control, deadline).await
     }

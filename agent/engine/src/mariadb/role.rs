@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::{Mariadb, hold, launch, write};
 use crate::error::{EngineError, Fault};
-use crate::my_events;
 use crate::my_session::{Call, Session};
 use crate::types::{Demoted, SyncRule};
 
@@ -23,7 +22,7 @@ impl Mariadb {
             self.release(&mut sql, &call, true).await?;
             write::promote(&mut sql, &call, rule).await?;
         }
-        my_events::enable_later(self.logged.clone(), Arc::clone(&self.logged_write));
+        self.events.resume_later();
         self.settle();
         Ok(())
     }

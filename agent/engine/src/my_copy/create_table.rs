@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use super::tokens::{split, unquoted};
 use crate::my_session::identifier;
+use crate::my_tokens::{split, unquoted};
 
 type Tokens = Vec<String>;
 

@@ -3,9 +3,10 @@
 use std::fmt;
 
 use super::sink::LENIENT;
-use super::{Sink, names, step, tokens};
+use super::{Sink, names, step};
 use crate::error::{EngineError, Fault};
 use crate::my_session::{Session, identifier, literal};
+use crate::my_tokens;
 
 /// "Unknown table": only MySQL 9 has libraries.
 const NO_SUCH_CATALOG: u16 = 1109;
@@ -134,7 +135,7 @@ impl Program {
 
     /// Whether its text names an object of its own database by a qualified name.
     pub(crate) fn names_its_database(&self) -> bool {
-        tokens::mentions(&self.create, &self.database)
+        my_tokens::mentions(&self.create, &self.database)
     }
 
     /// Whether its text has `name` as a quoted identifier, as the text of a view that reads it does.
@@ -144,7 +145,7 @@ impl Program {
 
     /// Gives an event that replication has disabled the status that a promotion would give it.
     pub(crate) fn as_on_primary(&mut self) {
-        let mut tokens = tokens::split(&self.create);
+        let mut tokens = my_tokens::split(&self.create);
         let status = tokens.iter().position(|token| matches!(*token, "ENABLE" | "DISABLE")).filter(|_| self.kind == Kind::Event);
         if let Some(at) = status.filter(|at| tokens.get(at + 2) == Some(&"ON")) {
             tokens.splice(at..tokens.len().min(at + 5), ["ENABLE"]);
@@ -154,7 +155,7 @@ impl Program {
 
     /// The statements for a file, without the last delimiter. They act on the database that the file is loaded into.
     pub(crate) fn script(&self) -> String {
-        let mut tokens = tokens::split(&self.create);
+        let mut tokens = my_tokens::split(&self.create);
         // MariaDB keeps a trigger's header as it was typed.
         let header = tokens.iter().position(|token| self.kind == Kind::Trigger && token.eq_ignore_ascii_case("EACH"));
         for at in 1..header.unwrap_or(0) {

@@ -1,9 +1,10 @@
 //! Streams the rows of one table as `INSERT` statements, in bounded memory.
 
 use super::sink::CURRENT;
-use super::{Sink, Table, json, scan, step};
+use super::{Sink, Table, scan, step};
 use crate::error::EngineError;
 use crate::my_column::{Column, Kind};
+use crate::my_json;
 use crate::my_session::{Call, RawRow, Session, identifier, literal};
 
 /// A statement is sent once it has this many bytes.
@@ -63,7 +64,7 @@ impl<'a> Plan<'a> {
 
     /// The select list: a value for each column, then the type hints of each JSON column, then `last`.
     fn select(&self, read: impl Fn(&Column) -> String, last: &str) -> String {
-        let hints = self.columns.iter().filter(|column| column.kind == Kind::Json).map(|column| json::hints(&column.exact()));
+        let hints = self.columns.iter().filter(|column| column.kind == Kind::Json).map(|column| my_json::hints(&column.exact()));
         let list = self.columns.iter().map(|column| read(column)).chain(hints).enumerate();
         list.map(|(index, expression)| format!("{expression} AS regent_{index}, ")).chain([last.to_owned()]).collect()
     }
@@ -72,7 +73,7 @@ impl<'a> Plan<'a> {
         let mut hints = (self.columns.len()..).map(|index| row.get(index));
         let one = |(index, column): (usize, &&Column)| {
             let hints = if column.kind == Kind::Json { hints.next().flatten() } else { None };
-            hints.and_then(|hints| json::rebuild(row.get(index)?, hints)).unwrap_or_else(|| value(column, row.get(index)))
+            hints.and_then(|hints| my_json::rebuild(row.get(index)?, hints)).unwrap_or_else(|| value(column, row.get(index)))
         };
         self.columns.iter().enumerate().map(one).collect()
     }

@@ -112,14 +112,19 @@ impl Table {
             || self.create.literal_default(&column.name).is_some_and(|default| is_lossy(default) || is_rounded(default))
     }
 
-    /// A table made from this one would have the rounded default too. The server tells that of a NOT NULL column only beside a row.
+    /// A table made from this one would have the rounded default too.
+    ///
+    /// In an empty table MySQL evaluates `DEFAULT` beside an aggregate, and MariaDB in a constant condition.
     async fn correct_float_default(&mut self, session: &mut Session, column: &Column) -> Result<(), EngineError> {
-        let (select, table) =
-            (format!("SELECT DEFAULT(t.{}) * 1e0", identifier(&column.name)), qualified(&self.database, &self.name));
-        let sql = format!("{select} FROM {table} t LIMIT 1; {select} FROM (SELECT 1) d LEFT JOIN {table} t ON FALSE");
+        let (value, table) = (format!("DEFAULT({}) * 1e0", identifier(&column.name)), qualified(&self.database, &self.name));
+        let sql = format!(
+            "SET @exact = NULL; SELECT {value} FROM {table} LIMIT 1; SELECT {value}, COUNT(*) FROM {table} WHERE FALSE; \
+             SELECT NULL FROM {table} WHERE (@exact := {value}) <> 0 LIMIT 1; SELECT @exact"
+        );
         let exact = names(session, &sql).await?.into_iter().find(|value| !value.is_empty());
-        if let Some((default, exact)) = self.create.literal_default(&column.name).zip(exact) {
-            *default = literal(&exact);
+        let unknown = || step().error(Fault::Refused, format!("the server does not tell the exact default of {}", column.name));
+        if let Some(default) = self.create.literal_default(&column.name) {
+            *default = literal(&exact.ok_or_else(unknown)?);
         }
         Ok(())
     }

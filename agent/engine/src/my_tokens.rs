@@ -1,0 +1,90 @@
+//! Splits the SQL of MySQL and MariaDB into words, quoted texts and single characters. Pure.
+
+use std::ops::Range;
+
+/// The tokens of SQL that a server printed, which joined give `sql` again. Double quotes enclose names there.
+pub(crate) fn split(mut sql: &str) -> Vec<&str> {
+    let mut tokens = Vec::new();
+    while !sql.is_empty() {
+        let (token, rest) = sql.split_at(token_length(sql.as_bytes(), b"'"));
+        tokens.push(token);
+        sql = rest;
+    }
+    tokens
+}
+
+/// The tokens of a statement that a client sent. Blanks and comments are skipped, except the comments that the server executes.
+#[must_use]
+pub fn significant(sql: &[u8]) -> Vec<Range<usize>> {
+    let (mut tokens, mut at) = (Vec::new(), 0);
+    while at < sql.len() {
+        let rest = &sql[at..];
+        let through = |end: &[u8]| rest.windows(end.len()).position(|some| some == end).map_or(rest.len(), |at| at + end.len());
+        let (length, counts) = match rest {
+            [b'/', b'*', b'!', ..] | [b'/', b'*', b'M', b'!', ..] => (through(b"!"), false),
+            [b'/', b'*', ..] => (through(b"*/"), false),
+            [b'#', ..] | [b'-', b'-', 0..=b' ', ..] => (through(b"\n"), false),
+            _ => (token_length(rest, b"'\""), !rest[0].is_ascii_whitespace()),
+        };
+        tokens.extend(counts.then_some(at..at + length));
+        at += length;
+    }
+    tokens
+}
+
+/// The name that a token stands for.
+#[must_use]
+pub fn unquoted(token: &str) -> String {
+    let inner = |quote: &str| Some(token.strip_prefix(quote)?.strip_suffix(quote)?.replace(&quote.repeat(2), quote));
+    inner("`").or_else(|| inner("\"")).unwrap_or_else(|| token.to_owned())
+}
+
+/// Whether `sql` has `database` as a qualifier. Strings count too, because they may be dynamic SQL.
+pub(crate) fn mentions(sql: &str, database: &str) -> bool {
+    let plain = |text: &str| text.to_lowercase().replace(['`', '"'], " ").split_whitespace().collect::<Vec<_>>().join(" ");
+    let (sql, name) = (plain(sql), plain(database));
+    sql.match_indices(&name).any(|(at, _)| !sql[..at].ends_with(is_word) && sql[at + name.len()..].trim_start().starts_with('.'))
+}
+
+fn is_word(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '_' | '$') || !c.is_ascii()
+}
+
+/// A backslash escapes only within `string_quotes`.
+fn token_length(sql: &[u8], string_quotes: &[u8]) -> usize {
+    match sql[0] {
+        quote @ (b'`' | b'\'' | b'"') => quoted_length(sql, string_quotes.contains(&quote)),
+        _ => sql.iter().take_while(|byte| is_word(char::from(**byte))).count().max(1),
+    }
+}
+
+fn quoted_length(sql: &[u8], has_escapes: bool) -> usize {
+    let (quote, mut at) = (sql[0], 1);
+    while let Some(byte) = sql.get(at) {
+        match *byte {
+            b'\\' if has_escapes => at += 2,
+            byte if byte == quote && sql.get(at + 1) == Some(&quote) => at += 2,
+            byte if byte == quote => return at + 1,
+            _ => at += 1,
+        }
+    }
+    sql.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quotes_keep_their_contents_together() {
+        assert_eq!(split(r"`a``,\`('it''s\', é',x_1"), [r"`a``,\`", "(", r"'it''s\', é'", ",", "x_1"]);
+    }
+
+    #[test]
+    fn a_qualifier_is_found_in_every_spelling() {
+        for sql in ["INSERT INTO g.audit", "FROM`g`.`t`", "FROM G . t", "PREPARE s FROM 'DELETE FROM \"g\".t'"] {
+            assert!(mentions(sql, "g"), "{sql}");
+        }
+        assert!(!mentions("SELECT log.g, g FROM log", "g"));
+    }
+}

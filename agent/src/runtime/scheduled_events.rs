@@ -1,0 +1,30 @@
+//! Periodically has the primary record which scheduled events are disabled.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use regent_engine::Engine;
+
+use super::beat;
+use super::probes::Prober;
+
+const PERIOD: Duration = Duration::from_secs(2);
+/// Short, because the health probes share the connection.
+const DEADLINE: Duration = Duration::from_millis(500);
+
+pub(super) async fn record(engine: &dyn Engine) {
+    if let Err(error) = engine.record_events(DEADLINE).await {
+        tracing::debug!(%error, "The disabled events are recorded later");
+    }
+}
+
+impl Prober {
+    pub(super) async fn scheduled_events(self) {
+        loop {
+            beat::rest(PERIOD).await;
+            if self.shared.serving.load(Ordering::Relaxed) {
+                record(&*self.engine).await;
+            }
+        }
+    }
+}
