@@ -6,9 +6,15 @@ use serde_json::value::RawValue;
 
 use crate::my_session::literal;
 
-/// An expression for a checksum of the text, and of the types where the text alone means another value.
+/// The types that print as strings.
+const LIKE_STRINGS: &str = "'DATE', 'TIME', 'DATETIME', 'TIMESTAMP', 'BIT', 'BLOB', 'OPAQUE'";
+
+/// An expression for a checksum of the text, and of the types that print as strings.
+///
+/// The condition only saves time. It must not change the result, because server versions parse doubles differently.
 pub(crate) fn digest(column: &str) -> String {
-    format!("CRC32({column}) + IF({column} <> CAST(CAST({column} AS CHAR) AS JSON), CRC32({}), 0)", types(column))
+    let types = types(column, LIKE_STRINGS);
+    format!("CRC32({column}) + IF({column} <> CAST(CAST({column} AS CHAR) AS JSON), CRC32({types}), CRC32('[null, null]'))")
 }
 
 /// An expression that is NULL if the text of `column` is exact. Otherwise it gives the types for [`rebuild`].
@@ -17,17 +23,17 @@ pub(crate) fn hints(column: &str) -> String {
     let parsed = format!("CAST({text} AS JSON)");
     format!(
         "IF({column} <> {parsed} OR JSON_STORAGE_SIZE({column}) <> JSON_STORAGE_SIZE({text}) OR {text} <> CAST({parsed} AS CHAR), {}, NULL)",
-        types(column)
+        types(column, &format!("'DECIMAL', {LIKE_STRINGS}"))
     )
 }
 
-/// An expression for the types that JSON text lacks, by position: among all array items, and among all object members.
-fn types(column: &str) -> String {
+/// An expression for the `wanted` types in a document, by position: among all array items, and among all object members.
+fn types(column: &str, wanted: &str) -> String {
     let [items, members] = ["$**[*]", "$**.*"].map(|path| {
         format!(
             "(SELECT JSON_OBJECTAGG(regent_place, JSON_TYPE(regent_leaf)) FROM JSON_TABLE(JSON_EXTRACT(JSON_ARRAY({column}), '{path}'), \
              '$[*]' COLUMNS (regent_place FOR ORDINALITY, regent_leaf JSON PATH '$')) regent_leaves \
-             WHERE JSON_TYPE(regent_leaf) IN ('DECIMAL', 'DATE', 'TIME', 'DATETIME', 'TIMESTAMP', 'BIT', 'BLOB', 'OPAQUE'))"
+             WHERE JSON_TYPE(regent_leaf) IN ({wanted}))"
         )
     });
     format!("JSON_ARRAY({items}, {members})")
