@@ -46,6 +46,15 @@ const DEFINITIONS: &str = "\
     UNION ALL SELECT 0, format('type %s', oid::regtype), concat(typtype, ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = t.oid ORDER BY enumsortorder)) \
         FROM pg_type t WHERE typnamespace IN (TABLE space) AND (tableoid, oid) NOT IN (TABLE made)";
 
+/// The OIDs of child tables whose columns a dump and reload reorders, because it puts the inherited ones first.
+pub(super) const REORDERED: &str = "\
+    WITH RECURSIVE reordered (oid) AS (SELECT child.oid FROM pg_inherits JOIN pg_class child ON child.oid = inhrelid \
+        WHERE NOT relispartition AND (SELECT array_agg(attnum ORDER BY attnum) <> array_agg(attnum ORDER BY \
+            (SELECT min(ARRAY[i.inhseqno, p.attnum]) FROM pg_inherits i JOIN pg_attribute p ON p.attrelid = i.inhparent \
+            WHERE i.inhrelid = a.attrelid AND p.attname = a.attname), attnum) \
+        FROM pg_attribute a WHERE attrelid = child.oid AND attnum > 0 AND NOT attisdropped) \
+    UNION SELECT inhrelid FROM pg_inherits JOIN reordered ON oid = inhparent) TABLE reordered";
+
 /// Something that holds rows.
 pub(super) struct Relation {
     pub(super) name: String,

@@ -1,5 +1,6 @@
 //! What a database may hold that logical replication does not bring along, or not as it is.
 
+use super::super::compare::REORDERED;
 use super::super::session::Lease;
 use super::definitions::{IDENTIFIED, LOGGED, named, relations};
 use crate::error::EngineError;
@@ -40,6 +41,12 @@ const TRAITS: &[Trait] = &[
     ),
     (false, "unlogged tables come without their rows", "ALTER TABLE … SET LOGGED where they matter", || {
         named("c.relkind = 'r' AND c.relpersistence = 'u'")
+    }),
+    (false, "child tables get their inherited columns first", "name the columns in each INSERT and SELECT on them", || {
+        named(&format!("c.oid IN ({REORDERED})"))
+    }),
+    (false, "invalid indexes of these tables are not copied", "REINDEX them first", || {
+        named("c.relkind = 'r' AND c.oid IN (SELECT indrelid FROM pg_index WHERE NOT indisvalid)")
     }),
     (false, "materialized views are filled once, when the tables are copied", "refresh them after the take-over", || {
         named("c.relkind = 'm'")

@@ -64,11 +64,7 @@ impl Plan {
             }
         }
         self.steps.push(Step::Sql(sql));
-        let unlogged = format!(
-            "SELECT format('the contents of %s: no backup has those of an unlogged table or sequence', oid::regclass) AS name \
-             FROM pg_class WHERE relpersistence = 'u' AND relkind IN ('r', 'S') AND {condition}"
-        );
-        self.report.left_out.extend(names(session, &unlogged).await?);
+        self.report.left_out.extend(names(session, &not_dumped(condition)).await?);
         Ok(())
     }
 
@@ -130,6 +126,21 @@ impl Plan {
         }
         done.map(drop)
     }
+}
+
+/// A query for what a dump lacks of the relations that meet `condition`.
+fn not_dumped(condition: &str) -> String {
+    let kinds = [
+        (
+            "the contents of %s: no backup has those of an unlogged table or sequence",
+            "relpersistence = 'u' AND relkind IN ('r', 'S')",
+        ),
+        ("index %s: it is invalid", "relkind = 'i' AND oid IN (SELECT indexrelid FROM pg_index WHERE NOT indisvalid)"),
+        ("the column order of %s: inherited columns come first", &format!("oid IN ({})", compare::REORDERED)),
+    ];
+    kinds
+        .map(|(text, is)| format!("SELECT format('{text}', oid::regclass) AS name FROM pg_class WHERE {is} AND {condition}"))
+        .join(" UNION ALL ")
 }
 
 /// The client programs of the temporary server.
