@@ -232,7 +232,7 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
         }
         return aside::run(&config, me, &args.wish).await;
     };
-    let only = args.only.read(&config)?;
+    let only = args.only.read(&config, args.hold_events)?;
     if args.wish.drill {
         let drilled = async { drill::run(&config, me, &choose(args, &config, &wish).await?).await };
         return Box::pin(drilled).await.inspect_err(|error| archive::leave_failure(config.exchange(), error));

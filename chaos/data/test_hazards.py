@@ -208,7 +208,9 @@ def test_events_keep_their_status_or_are_held_and_prepared_transactions_are_name
     assert "event s.purges is disabled" in output
     assert new.start().db.lines(statuses) == ["paused\tDISABLED", "purges\tDISABLED"]
     assert new.db.sql(re.search(r"(XA COMMIT .*) or", output)[1] + "; SELECT n FROM s.t") == "1"
-    cluster.restore(at, "--only=s", "--as=s")
+    assert "event s.purges is disabled" in cluster.restore(at, "--only=s", "--as=s", "--hold-events")
+    assert db.sql(f"{statuses}; DROP DATABASE s") == new.db.sql(statuses)
+    assert "event s.purges runs" in cluster.restore(at, "--only=s", "--as=s")
     assert db.sql(statuses) == before
 
 
@@ -360,3 +362,11 @@ def test_a_temporary_server_opens_encrypted_tables(encrypting):
     encrypting.restart()
     for name in ("e", "e_restored"):
         assert_same(before, contents(db, name))
+
+
+@postgres
+def test_what_a_dump_drops_or_reorders_is_listed(cluster):
+    cluster.db.sql("CREATE TABLE twice AS VALUES (1), (1); CREATE UNIQUE INDEX CONCURRENTLY once ON twice (column1)", force=True)
+    cluster.db.sql("CREATE TABLE heir (own int) INHERITS (twice); ALTER TABLE twice ADD later int")
+    output = cluster.restore(f"--at={cluster.archived()}", "--only=app.twice")
+    assert re.findall("Left out: (.*):", output) == ["index public_restored.once", "the column order of public_restored.heir"]

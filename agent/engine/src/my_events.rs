@@ -112,21 +112,43 @@ pub(crate) async fn hand_over(session: &mut Session, call: &Call, handover: &Han
     }
     let mut notes = Vec::new();
     for event in events {
-        let was_disabled = is_disabled(&event, &disabled) || handover.is_event_disabled.get(&name(&event)) == Some(&true);
-        let name = format!("{}.{}", event.text("db"), event.text("name"));
-        if was_disabled || handover.hold_events {
-            session.run(call, "SET GLOBAL read_only = OFF").await?;
-            alter(session, call, &event, &statement(&event, "DISABLE")).await?;
-            notes.extend(
-                (!was_disabled).then(|| format!("event {name} is disabled. To release it: {}", statement(&event, "ENABLE"))),
-            );
+        if is_disabled(&event, &disabled) || handover.is_event_disabled.get(&name(&event)) == Some(&true) {
+            disable(session, call, &event).await?;
         } else {
-            notes.push(format!(
-                "event {name} runs as soon as the restored data serve. The server setting `event_scheduler: \"OFF\"` holds it"
-            ));
+            let runs = "runs as soon as the restored data serve. The server setting `event_scheduler: \"OFF\"` holds it";
+            notes.push(hold_or_name(session, call, &event, handover.hold_events, runs).await?);
         }
     }
     Ok(notes)
+}
+
+/// After [`hand_over`]: the same for one database that is restored by itself.
+pub(crate) async fn of_database(
+    session: &mut Session,
+    call: &Call,
+    database: &str,
+    hold: bool,
+) -> Result<Vec<String>, EngineError> {
+    let (events, mut notes) = (session.rows(call, &format!("{LIST} WHERE STATUS <> 'DISABLED'")).await?, Vec::new());
+    for event in events.iter().filter(|event| event.text("db") == database) {
+        notes.push(hold_or_name(session, call, event, hold, "runs as soon as it is restored. --hold-events disables it").await?);
+    }
+    Ok(notes)
+}
+
+async fn hold_or_name(session: &mut Session, call: &Call, event: &Row, hold: bool, runs: &str) -> Result<String, EngineError> {
+    let name = format!("event {}.{}", event.text("db"), event.text("name"));
+    if !hold {
+        return Ok(format!("{name} {runs}"));
+    }
+    disable(session, call, event).await?;
+    Ok(format!("{name} is disabled. To release it: {}", statement(event, "ENABLE")))
+}
+
+/// On a temporary server.
+async fn disable(session: &mut Session, call: &Call, event: &Row) -> Result<(), EngineError> {
+    session.run(call, "SET GLOBAL read_only = OFF").await?;
+    alter(session, call, event, &statement(event, "DISABLE")).await
 }
 
 fn name(event: &Row) -> Name {

@@ -15,6 +15,7 @@ use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::my_copy::{self, Program, ProgramKind, Sink, Source, Storage, names, qualified, step};
+use crate::my_events;
 use crate::my_session::{Target, identifier, literal};
 use crate::part::{Destination, Part, Parts, Report, STAGING, Script, missing};
 use plan::Plan;
@@ -57,8 +58,22 @@ impl Parts for PartialRestore {
         Ok(names(&mut session, &format!("SELECT SUM(DATA_LENGTH + INDEX_LENGTH) {from}")).await?.concat().parse().unwrap_or(0))
     }
 
-    async fn restore(&self, _host: &dyn Host, part: &Part, into: &str, to: Destination<'_>) -> Result<Report, EngineError> {
+    async fn restore(
+        &self,
+        _host: &dyn Host,
+        part: &Part,
+        into: &str,
+        to: Destination<'_>,
+        hold_events: bool,
+    ) -> Result<Report, EngineError> {
         let mut source = Source::connect(&self.own.clone().silent()).await?;
+        // Only a database under its own name has its events.
+        let notes = match part.table.is_none() && into == part.database {
+            true => {
+                my_events::of_database(&mut self.own.clone().silent().connect(&step()).await?, &step(), into, hold_events).await?
+            }
+            false => Vec::new(),
+        };
         source.begin(&step()).await?;
         let mut plan = Plan::read(&mut source, part, into).await?;
         match to {
@@ -73,7 +88,7 @@ impl Parts for PartialRestore {
                 }
             }
         }
-        Ok(plan.report)
+        Ok(Report { notes, ..plan.report })
     }
 
     async fn clean_up(&self, primary: &Config) -> Result<(), EngineError> {

@@ -68,6 +68,8 @@ pub struct Report {
     pub shared: Vec<String>,
     /// What belongs to the part or depends on it, and was not restored.
     pub left_out: Vec<String>,
+    /// The scheduled events that would run, and what became of each.
+    pub notes: Vec<String>,
 }
 
 /// The steps of a partial restore. `into` names a database, or the schema of a PostgreSQL table.
@@ -89,7 +91,14 @@ pub trait Parts: Send + Sync {
     ///
     /// # Errors
     /// An object cannot be copied, or its copy differs. The error names it.
-    async fn restore(&self, host: &dyn Host, part: &Part, into: &str, to: Destination<'_>) -> Result<Report, EngineError>;
+    async fn restore(
+        &self,
+        host: &dyn Host,
+        part: &Part,
+        into: &str,
+        to: Destination<'_>,
+        hold_events: bool,
+    ) -> Result<Report, EngineError>;
 
     /// Removes from the primary what [`Parts::restore`] needed there, also after it failed or was cancelled.
     ///

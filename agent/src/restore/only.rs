@@ -29,7 +29,7 @@ use crate::runtime::engine_of;
 #[derive(Default, clap::Args)]
 pub(super) struct OnlyArgs {
     /// Only this database, or this table of it (shop, shop.orders): into the cluster that runs, beside what is there. Run it on the primary.
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["in_place", "drill", "hold_events", "tablespace_mapping"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["in_place", "drill", "tablespace_mapping"])]
     only: Option<String>,
     /// What the copy is called: a database, or with PostgreSQL the schema of a table. Its old name puts back what is gone.
     #[arg(long = "as", value_name = "NAME", requires = "only")]
@@ -43,6 +43,7 @@ pub(super) struct OnlyArgs {
 pub(super) struct Only {
     part: Part,
     into: String,
+    hold_events: bool,
     file: Option<PathBuf>,
 }
 
@@ -53,7 +54,7 @@ impl OnlyArgs {
     ///
     /// # Errors
     /// The name is none.
-    pub(super) fn read(&self, config: &Config) -> anyhow::Result<Option<Only>> {
+    pub(super) fn read(&self, config: &Config, hold_events: bool) -> anyhow::Result<Option<Only>> {
         let Some(only) = &self.only else { return Ok(None) };
         let part = Part::read(config.engine, only).map_err(anyhow::Error::msg).context("--only")?;
         // In a file it has the name that it had: nothing is beside it there.
@@ -68,7 +69,7 @@ impl OnlyArgs {
         let fits = if config.engine == EngineKind::Postgres { into.len() <= 63 } else { into.chars().count() <= 64 };
         ensure!(fits, "the name '{into}' is too long: choose another by --as");
         ensure!(![&part.database, &into].iter().any(|name| *name == STAGING), "Regent needs the name {STAGING} for itself");
-        Ok(Some(Only { into, file: self.into_file.clone(), part }))
+        Ok(Some(Only { into, hold_events, file: self.into_file.clone(), part }))
     }
 }
 
@@ -97,6 +98,7 @@ impl Only {
             ("Also restored", &report.also_restored),
             ("Uses, and does not contain", &report.shared),
             ("Left out", &report.left_out),
+            ("Note", &report.notes),
         ] {
             objects.iter().for_each(|object| println!("{title}: {object}"));
         }
@@ -191,7 +193,7 @@ impl Only {
         let (parts, teller) = (server.engine().parts(), Teller::new("copying and comparing"));
         self.see_room_for(parts.find(&self.part).await?, config)?;
         make_pipe(&server.run_dir().join(FIFO))?;
-        let report = parts.restore(server.host(), &self.part, &self.into, to).await?;
+        let report = parts.restore(server.host(), &self.part, &self.into, to, self.hold_events).await?;
         teller.done("done");
         Ok(report)
     }

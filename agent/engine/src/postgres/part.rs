@@ -82,7 +82,14 @@ impl Parts for Postgres {
         Ok(self.ask_in(&part.database, &size).await?.concat().parse().unwrap_or(0))
     }
 
-    async fn restore(&self, host: &dyn Host, part: &Part, into: &str, to: Destination<'_>) -> Result<Report, EngineError> {
+    async fn restore(
+        &self,
+        host: &dyn Host,
+        part: &Part,
+        into: &str,
+        to: Destination<'_>,
+        _hold_events: bool,
+    ) -> Result<Report, EngineError> {
         let live = if let Destination::Primary(primary) = &to { Some(Self::new(primary.config.clone())?) } else { None };
         let mut plan = match &part.table {
             Some(table) => table::plan(self, live.as_ref(), (part, table), into).await?,
