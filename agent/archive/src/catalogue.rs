@@ -16,6 +16,7 @@ use jiff::Timestamp;
 use regent_core::position::{GtidSet, Lsn, MariadbGtids, Position};
 use serde::Serialize;
 
+use crate::binlog::Gtid;
 use crate::layout::{BaseId, Began, Manifest, Piece, Reign, Verified};
 use crate::line::{has, is_on, up_to};
 pub use clocks::Twice;
@@ -403,8 +404,11 @@ impl Named {
             Position::Mariadb(_) => "0-1-4711",
             Position::Postgres(_) => "4711 (its id) or 0/3000110 (an LSN)",
         };
-        let named = read.filter(|named| !matches!(named, Self::Position(position) if position.is_empty()));
-        named.ok_or_else(|| format!("'{text}' names no transaction: say, for example, {example}"))
+        let named =
+            read.filter(|named| !matches!(named, Self::Position(position) if position.is_empty() || Gtid::read(text).is_none()));
+        named.ok_or_else(|| {
+            format!("'{text}' names no transaction, or several: give the first one to leave out, for example, {example}")
+        })
     }
 
     /// Whether a copy at `position` has it.

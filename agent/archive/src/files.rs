@@ -35,6 +35,8 @@ pub(crate) struct Files {
     stored: BTreeMap<Reign, Position>,
     /// For a target time in a binlog.
     cut: Option<Cut>,
+    /// For a target transaction in a binlog.
+    before: Option<binlog::Gtid>,
 }
 
 // === impl Files ===
@@ -47,7 +49,18 @@ impl Files {
             Position::Postgres(_) => EngineKind::Postgres,
         };
         let cut = if let Wish::At(at) = plan.wish { Some(Cut::new(at)) } else { None };
-        Self { into: into.to_owned(), plan, engine, cut, open: None, begun: false, done: Vec::new(), stored: BTreeMap::new() }
+        let before = if let Wish::Before(text) = &plan.wish { binlog::Gtid::read(text) } else { None };
+        Self {
+            into: into.to_owned(),
+            plan,
+            engine,
+            cut,
+            before,
+            open: None,
+            begun: false,
+            done: Vec::new(),
+            stored: BTreeMap::new(),
+        }
     }
 
     /// Writes what a piece holds.
@@ -141,15 +154,58 @@ impl Files {
             walk.next_file();
             files.push(path.clone());
         }
+        self.check_target(over.is_some_and(|(_, all)| all))?;
         Ok(Log { files, reaches: walk.held().clone(), is_coarse: is_coarse && self.engine == EngineKind::Mariadb })
+    }
+
+    /// A log that is not cut at the target transaction would restore what was to be left out.
+    fn check_target(&self, was_met: bool) -> Result<(), Error> {
+        match &self.plan.wish {
+            Wish::Before(text) if !was_met => {
+                Err(Error::Invalid(format!("the log after the base backup has no transaction {text}")))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Whether the recovery target includes a transaction of the file with this index.
     fn is_wanted(&self, file: usize, begins: &binlog::Begins) -> bool {
         match &self.plan.wish {
-            Wish::Before(text) => !text.trim().eq_ignore_ascii_case(&begins.gtid.to_string()),
+            Wish::Before(_) => self.before.as_ref() != Some(&begins.gtid),
             Wish::Latest | Wish::At(_) => self.cut.as_ref().is_none_or(|cut| cut.includes((file, begins.offset), begins.at)),
         }
+    }
+
+    /// The LSN at which the recovery target ends. `range` reaches from the base backup to the end of the archive.
+    fn end_of_wal(
+        &self,
+        segments: &BTreeMap<u64, (u32, PathBuf)>,
+        (first, size): (u64, u64),
+        range: std::ops::Range<u64>,
+    ) -> Result<u64, Error> {
+        let mut walk = wal::Walk::new(size, first * size);
+        let named = if let Wish::Before(text) = &self.plan.wish { text.trim() } else { "" };
+        let (before, limit) = (named.parse::<u32>().ok(), named.parse::<Lsn>().ok());
+        let mut was_met = before.is_none();
+        let mut wanted = |ends: &wal::Ends| match &self.plan.wish {
+            Wish::Latest => true,
+            Wish::At(at) => !ends.commits || ends.at < *at,
+            Wish::Before(_) if before == Some(ends.id) => {
+                was_met = ends.from >= range.start;
+                false
+            }
+            Wish::Before(_) => limit.is_none_or(|limit| ends.from < limit.0),
+        };
+        let mut next = first;
+        while let Some((_, path)) = segments.get(&next) {
+            let bytes = fs::read(path).map_err(Error::local("read", path))?;
+            let most = usize::try_from(range.end.saturating_sub(next * size)).unwrap_or(usize::MAX).min(bytes.len());
+            next += 1;
+            if walk.pass(&bytes[..most], &mut wanted) == wal::Stop::End || most < bytes.len() {
+                break;
+            }
+        }
+        self.check_target(was_met).map(|()| walk.whole())
     }
 
     fn finish_wal(self, base: &WalPosition) -> Result<Log, Error> {
@@ -179,25 +235,7 @@ impl Files {
         let Some(first) = segments.keys().next().copied() else {
             return Ok(Log { files: files.into_iter().collect(), reaches: Position::Postgres(base.clone()), is_coarse: false });
         };
-        let mut walk = wal::Walk::new(size, first * size);
-        let named = if let Wish::Before(text) = &self.plan.wish { text.trim() } else { "" };
-        let (before, limit) = (named.parse::<u32>().ok(), named.parse::<Lsn>().ok());
-        let mut wanted = |ends: &wal::Ends| match &self.plan.wish {
-            Wish::Latest => true,
-            Wish::At(at) => !ends.commits || ends.at < *at,
-            Wish::Before(_) if before.is_some() => before != Some(ends.id),
-            Wish::Before(_) => limit.is_none_or(|limit| ends.from < limit.0),
-        };
-        let mut next = first;
-        while let Some((_, path)) = segments.get(&next) {
-            let bytes = fs::read(path).map_err(Error::local("read", path))?;
-            let most = usize::try_from(last.lsn.0.saturating_sub(next * size)).unwrap_or(usize::MAX).min(bytes.len());
-            next += 1;
-            if walk.pass(&bytes[..most], &mut wanted) == wal::Stop::End || most < bytes.len() {
-                break;
-            }
-        }
-        let end = walk.whole();
+        let end = self.end_of_wal(&segments, (first, size), base.lsn.0..last.lsn.0)?;
         for (number, (_, path)) in &segments {
             let begins = number * size;
             if begins >= end && begins > first * size {

@@ -171,7 +171,10 @@ impl Target {
 
 /// A backup that fails to restore must not go on counting as restorable.
 async fn recorded<T>(config: &Config, choice: &Choice, began: Instant, result: anyhow::Result<T>) -> anyhow::Result<T> {
-    if let Err(error) = &result {
+    // A wrong request says nothing about the backups.
+    if let Err(error) = &result
+        && !matches!(error.downcast_ref(), Some(regent_archive::Error::Invalid(_)))
+    {
         drill::record_failure(&choice.place, drill::outcome(config, choice, began.elapsed()), error).await;
     }
     result

@@ -14,6 +14,19 @@ pub(crate) enum Gtid {
 // === impl Gtid ===
 
 impl Gtid {
+    /// Exactly one GTID: no range and no list.
+    pub(crate) fn read(text: &str) -> Option<Self> {
+        let text = text.trim().to_ascii_lowercase();
+        if let Some((source, number)) = text.rsplit_once(':') {
+            let gtid = Self::Mysql { source: source.to_owned(), number: number.parse().ok()? };
+            let mut one = Position::Mysql(GtidSet::default());
+            gtid.add_to(&mut one);
+            return (one == Position::Mysql(text.parse().ok()?)).then_some(gtid);
+        }
+        let [domain, server, sequence] = text.split('-').collect::<Vec<_>>()[..] else { return None };
+        Some(Self::Mariadb { domain: domain.parse().ok()?, server: server.parse().ok()?, sequence: sequence.parse().ok()? })
+    }
+
     pub(crate) fn is_in(&self, position: &Position) -> bool {
         match (self, position) {
             (Self::Mysql { source, number }, Position::Mysql(set)) => {
@@ -78,5 +91,18 @@ mod tests {
         let stored: Position = Position::Mariadb("0-1-90".parse().expect("GTIDs"));
         let next = |sequence| Gtid::Mariadb { domain: 0, server: 2, sequence };
         assert!(next(91).follows(&stored) && !next(101).follows(&stored));
+    }
+
+    #[test]
+    fn only_one_gtid_names_a_transaction() {
+        let uuid = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
+        let read =
+            |text: &str| Gtid::read(&text.replace('U', &uuid.to_uppercase())).map(|gtid| gtid.to_string().replace(uuid, "U"));
+        for (text, expected) in [(" U:023", "U:23"), ("U:Tag:1", "U:tag:1"), ("0-01-7", "0-1-7")] {
+            assert_eq!(read(text).as_deref(), Some(expected));
+        }
+        for several in ["U:2-4", "U:2:4", "U:2,U:4", "0-1-7,1-1-2"] {
+            assert_eq!(read(several), None, "{several}");
+        }
     }
 }
