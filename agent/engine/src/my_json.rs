@@ -1,6 +1,6 @@
 //! MySQL's JSON values that do not survive being printed and parsed: decimals, dates, binary strings and some doubles. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::value::RawValue;
 
@@ -43,8 +43,14 @@ fn types(column: &str, wanted: &str) -> String {
 pub(crate) fn rebuild(document: &[u8], hints: &[u8]) -> Option<String> {
     let hints: [Option<BTreeMap<usize, String>>; 2] = serde_json::from_slice(hints).ok()?;
     let [items, members] = hints.map(|types| Positions { types: types.unwrap_or_default(), taken: 0 });
-    let array = Builder { items, members }.array(&[serde_json::from_slice(document).ok()?])?;
-    Some(format!("JSON_EXTRACT({array}, '$[0]')"))
+    let mut builder = Builder { items, members, special: 0, through_columns: Vec::new() };
+    let value = format!("JSON_EXTRACT({}, '$[0]')", builder.array(&[serde_json::from_slice(document).ok()?])?);
+    Some(if builder.through_columns.is_empty() { value } else { format!("(SELECT {value} FROM {})", builder.columns()) })
+}
+
+/// Whether the server needs temporary tables for this result of [`rebuild`]. It keeps them until the statement ends.
+pub(crate) fn needs_tables(expression: &str) -> bool {
+    expression.starts_with("(SELECT ")
 }
 
 /// One of the two lists of [`types`].
@@ -65,15 +71,23 @@ impl Positions {
 struct Builder {
     items: Positions,
     members: Positions,
+    /// How many scalars so far cannot be given as JSON text.
+    special: usize,
+    /// Column type and value, for the types that no `CAST` gives.
+    through_columns: Vec<(String, String)>,
 }
 
 impl Builder {
     fn value(&mut self, value: &RawValue, json_type: &str) -> Option<String> {
-        match value.get() {
-            text if text.starts_with('{') => self.object(serde_json::from_str(text).ok()?),
-            text if text.starts_with('[') => self.array(&serde_json::from_str::<Vec<&RawValue>>(text).ok()?),
-            text => scalar(text, json_type),
-        }
+        let (text, before) = (value.get(), self.special);
+        let built = match text.chars().next()? {
+            '{' => self.object(serde_json::from_str(text).ok()?)?,
+            '[' => self.array(&serde_json::from_str::<Vec<&RawValue>>(text).ok()?)?,
+            _ if json_type.is_empty() && !is_long_double(text) => String::new(),
+            _ => self.scalar(text, json_type)?,
+        };
+        // Text costs the server far less memory than an expression.
+        Some(if self.special == before { format!("CAST({} AS JSON)", literal(text)) } else { built })
     }
 
     fn array(&mut self, items: &[&RawValue]) -> Option<String> {
@@ -89,44 +103,60 @@ impl Builder {
         let pairs = typed.map(|((key, value), json_type)| Some(format!("{},{}", literal(key), self.value(value, &json_type)?)));
         Some(format!("JSON_OBJECT({})", pairs.collect::<Option<Vec<_>>>()?.join(",")))
     }
+
+    fn scalar(&mut self, text: &str, json_type: &str) -> Option<String> {
+        self.special += 1;
+        let string = serde_json::from_str::<String>(text).unwrap_or_default();
+        Some(match json_type {
+            "DECIMAL" => {
+                format!("CAST({} AS DECIMAL(65,{}))", literal(text), text.split_once('.').map_or(0, |(_, scale)| scale.len()))
+            }
+            "DATE" => format!("CAST({} AS DATE)", literal(&string)),
+            "TIME" | "DATETIME" => format!("CAST({} AS {json_type}(6))", literal(&string)),
+            "TIMESTAMP" => self.through_column("TIMESTAMP(6)", literal(&string)),
+            "" => format!("{}*1e0", literal(text)),
+            _ => self.binary(&string)?,
+        })
+    }
+
+    /// The server prints a binary value with the protocol's number for the column type that it came from.
+    fn binary(&mut self, printed: &str) -> Option<String> {
+        let (number, encoded) = printed.strip_prefix("base64:type")?.split_once(':')?;
+        let bytes = format!("FROM_BASE64({})", literal(encoded));
+        let length = encoded.replace(['=', '\n'], "").len() * 3 / 4;
+        Some(match number {
+            "15" => bytes,
+            "16" => self.through_column(&format!("BIT({})", length * 8), format!("CAST(CONV(HEX({bytes}), 16, 10) AS UNSIGNED)")),
+            "249" => self.through_column("TINYBLOB", bytes),
+            "250" => self.through_column("MEDIUMBLOB", bytes),
+            "251" => self.through_column("LONGBLOB", bytes),
+            "252" => self.through_column("BLOB", bytes),
+            "254" => self.through_column(&format!("BINARY({length})"), bytes),
+            _ => return None,
+        })
+    }
+
+    fn through_column(&mut self, column_type: &str, value: String) -> String {
+        self.through_columns.push((column_type.to_owned(), value));
+        format!("`{column_type}`->'$[{}]'", self.through_columns.len() - 1)
+    }
+
+    /// One row with an array for each column type. A single `JSON_TABLE` converts all values of the document.
+    fn columns(&self) -> String {
+        let types: BTreeSet<&str> = self.through_columns.iter().map(|(name, _)| name.as_str()).collect();
+        let list = |item: fn(&str) -> String| types.iter().copied().map(item).collect::<Vec<_>>().join(",");
+        let rows: Vec<String> =
+            self.through_columns.iter().map(|(name, value)| format!("JSON_OBJECT('{name}',{value})")).collect();
+        format!(
+            "(SELECT {} FROM JSON_TABLE(JSON_ARRAY({}), '$[*]' COLUMNS ({})) converted) typed",
+            list(|name| format!("JSON_ARRAYAGG(`{name}`) AS `{name}`")),
+            rows.join(","),
+            list(|name| format!("`{name}` {name} PATH '$.\"{name}\"'"))
+        )
+    }
 }
 
-fn scalar(text: &str, json_type: &str) -> Option<String> {
-    let string = serde_json::from_str::<String>(text).unwrap_or_default();
-    Some(match json_type {
-        "DECIMAL" => {
-            format!("CAST({} AS DECIMAL(65,{}))", literal(text), text.split_once('.').map_or(0, |(_, scale)| scale.len()))
-        }
-        "DATE" => format!("CAST({} AS DATE)", literal(&string)),
-        "TIME" | "DATETIME" => format!("CAST({} AS {json_type}(6))", literal(&string)),
-        "TIMESTAMP" => from_column(&literal(&string), "TIMESTAMP(6)"),
-        "BIT" | "BLOB" | "OPAQUE" => binary(&string)?,
-        // The SQL parser reads a double exactly, the JSON parser does not.
-        _ if text.contains(['.', 'e']) && text.parse::<f64>().is_ok() => format!("{}*1e0", literal(text)),
-        _ => format!("CAST({} AS JSON)", literal(text)),
-    })
-}
-
-/// The server prints a binary value with the protocol's number for the column type that it came from.
-fn binary(printed: &str) -> Option<String> {
-    let (number, encoded) = printed.strip_prefix("base64:type")?.split_once(':')?;
-    let bytes = format!("FROM_BASE64({})", literal(encoded));
-    let length = encoded.replace(['=', '\n'], "").len() * 3 / 4;
-    Some(match number {
-        "15" => bytes,
-        "16" => from_column(&format!("CAST(CONV(HEX({bytes}), 16, 10) AS UNSIGNED)"), &format!("BIT({})", length * 8)),
-        "249" => from_column(&bytes, "TINYBLOB"),
-        "250" => from_column(&bytes, "MEDIUMBLOB"),
-        "251" => from_column(&bytes, "LONGBLOB"),
-        "252" => from_column(&bytes, "BLOB"),
-        "254" => from_column(&bytes, &format!("BINARY({length})")),
-        _ => return None,
-    })
-}
-
-/// `CAST` cannot give these types. A column of `JSON_TABLE` can.
-fn from_column(value: &str, column_type: &str) -> String {
-    format!(
-        "(SELECT JSON_EXTRACT(JSON_ARRAY(v), '$[0]') FROM JSON_TABLE(JSON_ARRAY({value}), '$[0]' COLUMNS (v {column_type} PATH '$')) t)"
-    )
+/// The SQL parser reads every double exactly, the JSON parser only a short one.
+fn is_long_double(text: &str) -> bool {
+    (text.contains('e') || (text.contains('.') && text.len() > 15)) && text.parse::<f64>().is_ok()
 }

@@ -39,6 +39,33 @@ pub(super) fn value(column: &Column, bytes: Option<&[u8]>) -> String {
     }
 }
 
+/// The rows of one transaction.
+#[derive(Default)]
+struct Batch {
+    sql: String,
+    statements: usize,
+}
+
+impl Batch {
+    fn add(&mut self, insert: &str, values: &[String]) {
+        if self.statements == 0 || values.iter().any(|value| my_json::needs_tables(value)) {
+            self.sql.extend([if self.statements == 0 { "" } else { ";\n" }, insert]);
+            self.statements += 1;
+        } else {
+            self.sql.push(',');
+        }
+        self.sql.extend(["\n(", &values.join(","), ")"]);
+    }
+
+    async fn send(self, sink: &mut Sink<'_>) -> Result<(), EngineError> {
+        match self.statements {
+            0 => Ok(()),
+            1 => sink.run(&self.sql).await,
+            _ => sink.run(&format!("BEGIN;\n{};\nCOMMIT", self.sql)).await,
+        }
+    }
+}
+
 /// The statements for one table.
 struct Plan<'a> {
     columns: Vec<&'a Column>,
@@ -80,18 +107,15 @@ impl<'a> Plan<'a> {
 
     async fn copy_small(&self, session: &mut Session, sink: &mut Sink<'_>) -> Result<u64, EngineError> {
         let sql = format!("SELECT {} FROM {} WHERE {} <= {CHUNK}", self.select(Column::exact, "0"), self.source, self.longest);
-        let (mut cursor, mut batch, mut count) = (session.cursor(&step(), sql)?, String::new(), 0);
+        let (mut cursor, mut batch, mut count) = (session.cursor(&step(), sql)?, Batch::default(), 0);
         while let Some(row) = cursor.next(&self.next_row()).await? {
-            batch.push_str(if batch.is_empty() { &self.insert } else { "," });
-            batch.extend(["\n(", &self.values(&row).join(","), ")"]);
+            batch.add(&self.insert, &self.values(&row));
             count += 1;
-            if batch.len() >= BATCH {
-                sink.run(&std::mem::take(&mut batch)).await?;
+            if batch.sql.len() >= BATCH {
+                std::mem::take(&mut batch).send(sink).await?;
             }
         }
-        if !batch.is_empty() {
-            sink.run(&batch).await?;
-        }
+        batch.send(sink).await?;
         Ok(count)
     }
 

@@ -14,8 +14,9 @@ pub(super) const LENIENT: &str = "SET NAMES utf8mb4, time_zone = '+00:00', forei
 /// Makes a definition mean what it meant on the source.
 const FAITHFUL: &str = "SET explicit_defaults_for_timestamp = 1 \
     /*M!101100 , check_constraint_checks = 0, system_versioning_insert_history = 1 */ /*M!110200 , character_set_collations = '' */";
-/// The same for variables that need a privilege, which whoever loads a file may lack.
-const PRIVILEGED: &str = "SET innodb_strict_mode = 0 /*!80013 , sql_require_primary_key = 0 */ \
+/// The same for variables that need a privilege, which whoever loads a file may lack. The limit fails one huge JSON expression
+/// before it exhausts the memory of a live server.
+const PRIVILEGED: &str = "SET innodb_strict_mode = 0 /*!80013 , sql_require_primary_key = 0, parser_max_mem_size = 268435456 */ \
     /*!80030 , sql_generate_invisible_primary_key = 0 */ /*!80400 , restrict_fk_on_non_standard_key = 0 */";
 
 pub(crate) struct Sink<'a> {
