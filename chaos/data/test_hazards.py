@@ -370,3 +370,49 @@ def test_what_a_dump_drops_or_reorders_is_listed(cluster):
     cluster.db.sql("CREATE TABLE heir (own int) INHERITS (twice); ALTER TABLE twice ADD later int")
     output = cluster.restore(f"--at={cluster.archived()}", "--only=app.twice")
     assert re.findall("Left out: (.*):", output) == ["index public_restored.once", "the column order of public_restored.heir"]
+
+
+@pytest.mark.engines("mysql")
+def test_many_typed_json_values_do_not_exhaust_the_primary(cluster):
+    db = cluster.db
+    db.sql(
+        """CREATE DATABASE many; USE many; CREATE TABLE s (n DECIMAL(9, 2), t TIMESTAMP, b BIT(1));
+        SET cte_max_recursion_depth = 5000;
+        INSERT INTO s WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < 5000) SELECT n, NOW(), 1 FROM c;
+        CREATE TABLE j (v JSON); INSERT INTO j SELECT JSON_OBJECT('n', n, 't', t, 'b', b) FROM s;
+        INSERT INTO j SELECT JSON_ARRAYAGG(JSON_OBJECT('n', n, 't', t)) FROM s"""
+    )
+
+    def peak_mib():
+        pid = Path(db.sql("SELECT @@pid_file")).read_text().strip()
+        return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) >> 10
+
+    at, before = cluster.archived(), peak_mib()
+    cluster.restore(f"--at={at}", "--only=many")
+    assert peak_mib() - before < 150
+    assert_same(contents(db, "many"), contents(db, "many_restored"))
+
+
+@family
+def test_a_view_on_a_table_named_like_its_database_reads_the_copy(cluster):
+    cluster.db.sql("CREATE DATABASE w; USE w; CREATE TABLE w SELECT 7 AS id; CREATE VIEW v AS SELECT id FROM w")
+    cluster.restore(f"--at={cluster.archived()}", "--only=w")
+    assert cluster.db.sql("DROP DATABASE w; SELECT id FROM w_restored.v") == "7"
+
+
+@family
+def test_before_takes_one_transaction_that_the_log_has(cluster):
+    db = cluster.db
+    db.sql("CREATE TABLE cut (n INT); INSERT INTO cut VALUES (1)")
+    if ENGINE == "mysql":
+        gtid = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1"
+        claim, wrong = f"gtid_next = '{gtid}'", f"{gtid}-2"
+    else:
+        server = db.sql("SELECT @@server_id")
+        gtid, claim, wrong = f"0-{server}-900000", "gtid_seq_no = 900000", f"0-{server}-899999"
+    cluster.first.admin().sql(f"SET {claim}; DELETE FROM cut")
+    cluster.archived()
+    with pytest.raises(Failed, match="or several" if ENGINE == "mysql" else "has no transaction"):
+        cluster.restore(f"--before={wrong}", "--only=app.cut")
+    cluster.restore(f"--before={gtid}", "--only=app.cut")
+    assert db.sql("SELECT n FROM app_restored.cut") == "1"

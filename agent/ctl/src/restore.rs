@@ -53,7 +53,8 @@ pub(crate) async fn run(client: &Client, wish: &Restore, output: Output) -> Resu
         if wish.dry_run {
             return crate::print(output, &plan, || words(&plan));
         }
-        if output == Output::Table {
+        // The restore itself prints the plan again.
+        if output == Output::Table && (!wish.yes || wish.no_wait) {
             println!("{}", plan_of(&plan));
         }
     }

@@ -40,10 +40,17 @@ pub fn unquoted(token: &str) -> String {
 }
 
 /// Whether `sql` has `database` as a qualifier. Strings count too, because they may be dynamic SQL.
-pub(crate) fn mentions(sql: &str, database: &str) -> bool {
+///
+/// A table may be named like its database. Before one of its `columns`, in lower case, the qualifier means the table.
+pub(crate) fn mentions(sql: &str, database: &str, columns: &[String]) -> bool {
     let plain = |text: &str| text.to_lowercase().replace(['`', '"'], " ").split_whitespace().collect::<Vec<_>>().join(" ");
     let (sql, name) = (plain(sql), plain(database));
-    sql.match_indices(&name).any(|(at, _)| !sql[..at].ends_with(is_word) && sql[at + name.len()..].trim_start().starts_with('.'))
+    let is_column =
+        |rest: &str| columns.iter().any(|column| rest.strip_prefix(column.as_str()).is_some_and(|end| !end.starts_with(is_word)));
+    sql.match_indices(&name).any(|(at, _)| {
+        let qualified = sql[at + name.len()..].trim_start().strip_prefix('.');
+        !sql[..at].ends_with(is_word) && qualified.is_some_and(|rest| !is_column(rest.trim_start()))
+    })
 }
 
 fn is_word(c: char) -> bool {
@@ -83,8 +90,9 @@ mod tests {
     #[test]
     fn a_qualifier_is_found_in_every_spelling() {
         for sql in ["INSERT INTO g.audit", "FROM`g`.`t`", "FROM G . t", "PREPARE s FROM 'DELETE FROM \"g\".t'"] {
-            assert!(mentions(sql, "g"), "{sql}");
+            assert!(mentions(sql, "g", &["a".to_owned()]), "{sql}");
         }
-        assert!(!mentions("SELECT log.g, g FROM log", "g"));
+        assert!(!mentions("SELECT log.g, g FROM log", "g", &[]));
+        assert!(!mentions("SELECT `g`.`a` FROM `g`", "g", &["a".to_owned()]));
     }
 }

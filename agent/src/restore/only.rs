@@ -26,6 +26,8 @@ use crate::private::Private;
 use crate::reserve;
 use crate::runtime::engine_of;
 
+const SYSTEM_DATABASES: [&str; 5] = ["information_schema", "mysql", "performance_schema", "regent", "sys"];
+
 #[derive(Default, clap::Args)]
 pub(super) struct OnlyArgs {
     /// Only this database, or this table of it (shop, shop.orders): into the cluster that runs, beside what is there. Run it on the primary.
@@ -69,6 +71,8 @@ impl OnlyArgs {
         let fits = if config.engine == EngineKind::Postgres { into.len() <= 63 } else { into.chars().count() <= 64 };
         ensure!(fits, "the name '{into}' is too long: choose another by --as");
         ensure!(![&part.database, &into].iter().any(|name| *name == STAGING), "Regent needs the name {STAGING} for itself");
+        let is_system = config.engine != EngineKind::Postgres && SYSTEM_DATABASES.contains(&into.to_lowercase().as_str());
+        ensure!(!is_system || into == part.database, "--as: {into} is a system database: choose another name");
         Ok(Some(Only { into, hold_events, file: self.into_file.clone(), part }))
     }
 }

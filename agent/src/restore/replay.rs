@@ -52,7 +52,7 @@ pub(super) struct Restored {
 impl Restored {
     /// Prints the notes, and returns the position.
     pub(super) fn report(self) -> Position {
-        self.notes.iter().for_each(|note| println!("Note: {note}."));
+        self.notes.iter().for_each(|note| println!("Note: {note}"));
         self.held
     }
 }

@@ -133,9 +133,9 @@ impl Program {
         Ok(())
     }
 
-    /// Whether its text names an object of its own database by a qualified name.
-    pub(crate) fn names_its_database(&self) -> bool {
-        my_tokens::mentions(&self.create, &self.database)
+    /// Whether its text names an object of its own database by a qualified name. See [`my_tokens::mentions`].
+    pub(crate) fn names_its_database(&self, columns: &[String]) -> bool {
+        my_tokens::mentions(&self.create, &self.database, columns)
     }
 
     /// Whether its text has `name` as a quoted identifier, as the text of a view that reads it does.

@@ -2,6 +2,7 @@
 
 use crate::error::{EngineError, Fault};
 use crate::my_copy::{self, Program, ProgramKind, Source, Storage, Table};
+use crate::my_tokens;
 use crate::part::{Part, Report, STAGING};
 
 pub(super) struct Plan {
@@ -34,7 +35,9 @@ impl Plan {
                 plan.report.also_restored.push(format!("sequence {name}"));
             }
         }
-        Program::read_all(&mut source.catalog, &part.database).await?.into_iter().for_each(|program| plan.add_program(program));
+        let programs = Program::read_all(&mut source.catalog, &part.database).await?;
+        let columns = plan.columns_of_namesake(&programs);
+        programs.into_iter().for_each(|program| plan.add_program(program, &columns));
         if part.table.is_some() && plan.tables.is_empty() && plan.programs.is_empty() {
             return Err(EngineError::new(
                 super::DOING,
@@ -68,7 +71,7 @@ impl Plan {
         }
         let removed =
             table.create.edit_foreign_keys(|parent| !is_copy || (self.part.table.is_none() && parent.database.is_none()));
-        left_out.extend(removed.iter().map(|key| format!("foreign key {key} of {table}")));
+        left_out.extend(removed.iter().map(|key| format!("foreign key {key} of {table}: it would bind the copy to live data")));
         let mut sequences = Vec::new();
         table.create.edit_sequences(|sequence| {
             sequence.database.take_if(|database| *database == self.part.database);
@@ -82,7 +85,20 @@ impl Plan {
         sequences
     }
 
-    fn add_program(&mut self, mut program: Program) {
+    /// The columns of a table that is named like its database, unless an object's name could be meant as well.
+    fn columns_of_namesake(&self, programs: &[Program]) -> Vec<String> {
+        let objects = self.tables.iter().map(|table| &table.name).chain(programs.iter().map(|program| &program.name));
+        let objects: Vec<String> = objects.map(|name| name.to_lowercase()).collect();
+        let is_object = |column: &String| objects.iter().any(|name| name == column || my_tokens::split(name)[0] == column);
+        let columns = self
+            .tables
+            .iter()
+            .filter(|table| table.name.eq_ignore_ascii_case(&table.database))
+            .flat_map(|table| &table.columns.all);
+        columns.map(|column| column.name.to_lowercase()).filter(|column| !is_object(column)).collect()
+    }
+
+    fn add_program(&mut self, mut program: Program, namesake_columns: &[String]) {
         if let Some(table) = &self.part.table {
             // The database's collation is not this restore's to change.
             program.collations = None;
@@ -97,9 +113,9 @@ impl Plan {
             }
         }
         if self.is_copy() && matches!(program.kind, ProgramKind::Trigger | ProgramKind::Event) {
-            self.report.left_out.push(program.to_string());
-        } else if self.is_copy() && program.names_its_database() {
-            self.report.left_out.push(format!("{program}: it names the original database"));
+            self.report.left_out.push(format!("{program}: it could write to live data"));
+        } else if self.is_copy() && program.names_its_database(namesake_columns) {
+            self.report.left_out.push(format!("{program}: its text has \"{}.\", which may reach the original", program.database));
         } else {
             program.as_on_primary();
             self.programs.push(program);

@@ -73,7 +73,7 @@ impl Primary {
         let into = literal(&plan.into);
         for trigger in plan.programs.iter().filter(|program| program.kind == ProgramKind::Trigger) {
             if self.has("TRIGGERS", format!("TRIGGER_SCHEMA = {into} AND TRIGGER_NAME = {}", literal(&trigger.name))).await? {
-                return Err(taken(DOING, &format!("a {trigger}")));
+                return Err(held_by_another_table(&trigger.to_string()));
             }
         }
         for table in plan.tables.iter().filter(|_| plan.part.table.is_some()) {
@@ -82,7 +82,7 @@ impl Primary {
                     .has("REFERENTIAL_CONSTRAINTS", format!("CONSTRAINT_SCHEMA = {into} AND CONSTRAINT_NAME = {}", literal(&key)))
                     .await?
                 {
-                    return Err(taken(DOING, &format!("a foreign key {key}")));
+                    return Err(held_by_another_table(&format!("foreign key {key}")));
                 }
             }
             if self.has_table(&plan.into, &table.name).await? {
@@ -176,6 +176,12 @@ impl Primary {
         }
         Ok(self.session.run(&step(), sql).await?)
     }
+}
+
+fn held_by_another_table(object: &str) -> EngineError {
+    let why =
+        format!("another table already has the {object}, perhaps the renamed original: drop it there, or choose another --as");
+    EngineError::new(DOING, Fault::Refused, why)
 }
 
 /// A database name as `GRANT` takes it, without wildcards.
