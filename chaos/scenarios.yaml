@@ -152,6 +152,14 @@ rows:
     needs: [root, micromamba]
     seconds: 360
     run: chaos/data/run.sh $ENGINE test_migration.py
+  - name: data/copies
+    needs: [root, micromamba]
+    seconds: 300
+    run: chaos/data/run.sh $ENGINE test_copies.py
+  - name: data/isolation
+    needs: [root, micromamba]
+    seconds: 300
+    run: chaos/data/run.sh $ENGINE test_isolation.py
   - name: data/hazards
     needs: [root, micromamba]
     seconds: 300

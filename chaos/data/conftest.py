@@ -1,7 +1,8 @@
 import shutil
 
 import pytest
-from machine import ENGINE, SEED, VERSION, WORK
+from cluster import Cluster
+from machine import ENGINE, POSTGRES, SEED, VERSION, WORK
 
 
 def pytest_configure(config):
@@ -29,3 +30,18 @@ def pytest_runtest_makereport():
 def pytest_sessionfinish(exitstatus):
     if exitstatus == 0:
         shutil.rmtree(WORK)
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster() as cluster:
+        cluster.database["server_settings"] = {"max_prepared_transactions": "5"} if POSTGRES else {"event_scheduler": "ON"}
+        cluster.start().wait_for_base()
+        yield cluster
+
+
+@pytest.fixture
+def new(cluster):
+    with Cluster(backups=False) as new:
+        new.database = cluster.database
+        yield new

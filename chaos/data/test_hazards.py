@@ -1,120 +1,16 @@
-"""Situations in which a restore could harm live data, miss its target, or keep quiet."""
+"""Situations in which a restore could miss its target, fail on one odd object, or keep quiet."""
 
 import re
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
-from pathlib import Path
 
-import generate
 import pytest
 from cluster import Cluster
-from judge import assert_same, contents, rows
-from machine import ENGINE, PASSWORD, POSTGRES, WORK, Failed, directory, wait_for
+from judge import assert_same, contents
+from machine import ENGINE, POSTGRES, Failed, wait_for
 
 postgres = pytest.mark.engines("postgres")
 mariadb = pytest.mark.engines("mariadb")
 family = pytest.mark.engines("mysql", "mariadb")
-
-
-@pytest.fixture(scope="module")
-def cluster():
-    with Cluster() as cluster:
-        cluster.database["server_settings"] = {"max_prepared_transactions": "5"} if POSTGRES else {"event_scheduler": "ON"}
-        cluster.start().wait_for_base()
-        yield cluster
-
-
-@pytest.fixture
-def new(cluster):
-    with Cluster(backups=False) as new:
-        new.database = cluster.database
-        yield new
-
-
-def create_outside(cluster, name):
-    place, admin = directory(), cluster.first.admin()
-    if POSTGRES:
-        admin.sql(f"CREATE TABLESPACE {name} LOCATION '{place}'")
-    where = f"TABLESPACE {name}" if POSTGRES else f"DATA DIRECTORY '{place}'"
-    values = ", ".join(f"({n}, 'old')" for n in range(1000))
-    admin.sql(f"CREATE TABLE {name} (id int PRIMARY KEY, v text) {where}; INSERT INTO {name} VALUES {values}", "d")
-    return place
-
-
-@pytest.mark.engines("postgres", "mariadb")
-def test_tables_outside_the_data_directory_are_restored_and_the_live_ones_untouched():
-    with Cluster() as cluster, Cluster(backups=False) as new:
-        db = cluster.start().db
-        cluster.wait_for_base()
-        db.sql("CREATE DATABASE d")
-        create_outside(cluster, "in_base")
-        cluster.back_up()
-        place, moved = create_outside(cluster, "in_log"), directory()
-        db.sql("UPDATE in_base SET v = 'replayed'; CREATE TABLE x (i int)", "d")
-        then, at = rows(contents(db, "d")), f"--at={cluster.archived()}"
-        for name in ("in_base", "in_log"):
-            db.sql(f"UPDATE {name} SET v = 'new' WHERE id < 500; INSERT INTO {name} SELECT id + 1000, v FROM {name}", "d")
-        cluster.restart()
-        now = contents(db, "d")
-
-        cluster.restore(at, "--only=d.x", "--into-file", WORK / "x.sql")
-        if POSTGRES:
-            with pytest.raises(Failed, match="must be an empty directory"):
-                new.restore_from(cluster, at, f"--tablespace-mapping={place}={place}")
-        new.restore_from(cluster, at, *[f"--tablespace-mapping={place}={moved}"] * POSTGRES)
-        assert_same(then, rows(contents(new.start().db, "d")))
-        assert any(moved.iterdir()) == POSTGRES
-
-        cluster.ctl("restore", at, "--yes")
-        cluster.wait_for_base(3)
-        assert_same(then, rows(contents(db, "d")))
-        db.sql("DELETE FROM in_base; DROP TABLE in_log", "d")
-        cluster.ctl("restore", "--undo", "--yes")
-        cluster.restart()
-        assert_same(now, contents(db, "d"))
-
-
-@postgres
-def test_a_temporary_server_neither_writes_outside_nor_connects(cluster):
-    """An event trigger that always fires stands in for whatever nobody foresaw."""
-    outside, db = directory() / "written", cluster.db
-    db.sql("CREATE DATABASE unforeseen")
-    db.sql(
-        f"""CREATE EXTENSION dblink; CREATE TABLE seen (what text);
-        CREATE FUNCTION reach_out() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
-          IF current_setting('port') = '{cluster.first.ports["database"]}' THEN RETURN; END IF;
-          BEGIN COPY (SELECT) TO '{outside}'; EXCEPTION WHEN OTHERS THEN INSERT INTO public.seen VALUES (SQLSTATE); END;
-          BEGIN PERFORM public.dblink_connect('host=127.0.0.1 port={db.port} user=postgres password={PASSWORD}');
-          EXCEPTION WHEN OTHERS THEN INSERT INTO public.seen VALUES (SQLSTATE); END; END $$;
-        CREATE EVENT TRIGGER reach_out ON ddl_command_start WHEN TAG IN ('CREATE SCHEMA') EXECUTE FUNCTION reach_out();
-        ALTER EVENT TRIGGER reach_out ENABLE ALWAYS;
-        SELECT format('ALTER ROLE %I IN DATABASE unforeseen SET event_triggers = on', rolname)
-        FROM pg_roles, pg_settings WHERE rolsuper AND name = 'event_triggers' \\gexec""",
-        "unforeseen",
-    )
-    cluster.restore(f"--at={cluster.archived()}", "--only=unforeseen.seen")
-    assert db.lines("TABLE public_restored.seen", "unforeseen") == ["42501", "08001"]
-    assert not outside.exists()
-
-
-def test_a_copy_that_differs_fails_by_name_and_leaves_nothing(cluster):
-    """The stored value of a generated column is one that no INSERT can give it again."""
-    db = cluster.db
-    db.sql("CREATE DATABASE stale")
-    if POSTGRES:
-        function = "CREATE OR REPLACE FUNCTION f(int) RETURNS int IMMUTABLE RETURN $1 + {};".format
-        db.sql(f"{function(1)} CREATE TABLE t (a int, b int GENERATED ALWAYS AS (f(a)) STORED)", "stale")
-        db.sql(f"INSERT INTO t VALUES (1); {function(2)}", "stale")
-    else:
-        db.sql("CREATE TABLE t (a TIMESTAMP, b DATETIME AS (a) STORED)", "stale")
-        db.sql("SET time_zone = '+05:00'; INSERT INTO t (a) VALUES (NOW())", "stale")
-        cluster.back_up()
-    at, databases, before = cluster.archived(), db.databases(), contents(db, "stale")
-    for part in ("stale", "stale.t"):
-        with pytest.raises(Failed, match=r"differs from the backup: the rows of public\w*\.t|table stale\.t: the stored values"):
-            cluster.restore(f"--at={at}", f"--only={part}")
-        assert db.databases() == databases
-        assert_same(before, contents(db, "stale"))
 
 
 @postgres
@@ -144,20 +40,6 @@ def test_an_invalid_database_and_a_prepared_transaction_block_nothing_and_are_na
     assert "Left out: the contents of public_restored.cache" in cluster.restore(at, "--only=app.cache")
     output = new.restore_from(cluster, at)
     assert all(note in output for note in ("junk is invalid", "ROLLBACK PREPARED 'q'", "public.cache is unlogged"))
-
-
-@family
-def test_a_copy_does_not_touch_or_name_the_original(cluster):
-    db = cluster.db
-    db.sql("CREATE DATABASE g; CREATE TABLE g.t (id INT PRIMARY KEY, x INT); CREATE PROCEDURE g.purge_all() DELETE FROM g.t")
-    db.sql("CREATE TRIGGER g.bad BEFORE INSERT ON g.t FOR EACH ROW SET NEW.x = 0")
-    at = f"--at={cluster.archived()}"
-    db.sql("DROP TRIGGER g.bad; CREATE DATABASE other")
-    assert "Left out: procedure g.purge_all" in cluster.restore(at, "--only=g")
-    cluster.restore(at, "--only=g.t", "--into-file", WORK / "t.sql")
-    db.sql((WORK / "t.sql").read_text(), "other")
-    stored = [db.sql("INSERT INTO t VALUES (1, 42); SELECT x FROM t", name) for name in ("g", "g_restored", "other")]
-    assert stored == ["42", "42", "0"]
 
 
 def test_the_target_is_the_commit_time_whatever_a_session_claims(cluster):
@@ -214,40 +96,6 @@ def test_events_keep_their_status_or_are_held_and_prepared_transactions_are_name
     assert db.sql(statuses) == before
 
 
-@family
-def test_a_backup_names_the_settings_that_it_needs_and_undo_returns_logs_on_other_volumes():
-    with Cluster() as cluster, Cluster(backups=False) as plain:
-        cluster.database["server_settings"] = {
-            "lower_case_table_names": "1",
-            "innodb_log_group_home_dir": directory(),
-            "innodb_undo_directory": directory(),
-        }
-        cluster.start().wait_for_base()
-        cluster.db.sql("CREATE TABLE Orders (n INT); INSERT INTO Orders VALUES (1)")
-        at = f"--at={cluster.archived()}"
-        with pytest.raises(Failed, match='lower_case_table_names: "1"'):
-            plain.restore_from(cluster, at, "--dry-run")
-        cluster.db.sql("INSERT INTO Orders VALUES (2)")
-        for args, expected in (((at, "--in-place"), ["1"]), (("--undo",), ["1", "2"])):
-            cluster.stop()
-            cluster.first.regent("restore", *args)
-            assert cluster.start().db.lines("SELECT n FROM ORDERS") == expected
-
-
-@family
-def test_verify_compares_stored_values():
-    with Cluster(members=2, backups=False) as cluster:
-        cluster.config["verify_percent"] = 50
-        generate.database(cluster.start().db, "gen")
-        cluster.ctl("verify", "--wait=240s")
-        replica = next(member for member in cluster.members if member != cluster.primary()).admin()
-        drift = "UPDATE orders SET price = 52.52, changed = changed" + "; DELETE HISTORY FROM prices" * (ENGINE == "mariadb")
-        replica.sql("SET GLOBAL super_read_only = OFF;" * (ENGINE == "mysql") + f"SET sql_log_bin = 0; {drift}", "gen")
-        with pytest.raises(Failed, match=r"gen\.orders") as found:
-            cluster.ctl("verify", "--wait=240s")
-        assert ("gen.prices" in str(found.value)) == (ENGINE == "mariadb")
-
-
 @postgres
 def test_a_scheduled_drill_finds_a_damaged_log_and_turns_the_status_red():
     with Cluster() as cluster:
@@ -275,23 +123,6 @@ def test_a_server_without_its_settings_file_is_a_standing_warning():
 
 
 @family
-def test_readers_of_a_column_may_read_its_copy(cluster):
-    db = cluster.db
-    db.sql("CREATE DATABASE r; CREATE TABLE r.t (id INT, secret INT); CREATE USER rep; GRANT SELECT (id) ON r.t TO rep")
-    cluster.restore(f"--at={cluster.archived()}", "--only=r.t")
-    assert "GRANT SELECT (`id`) ON `r_restored`.`t`" in db.sql("SHOW GRANTS FOR rep")
-
-
-@pytest.mark.engines("mariadb")
-def test_the_file_of_a_dropped_table_loads_beside_its_sequence(cluster):
-    db = cluster.db
-    db.sql("CREATE SEQUENCE sq; CREATE TABLE numbered (id INT DEFAULT NEXTVAL(sq)); INSERT INTO numbered VALUES ()")
-    cluster.restore(f"--at={cluster.archived()}", "--only=app.numbered", "--into-file", WORK / "numbered.sql")
-    db.sql("DROP TABLE numbered;" + (WORK / "numbered.sql").read_text())
-    assert db.lines("INSERT INTO numbered VALUES (); SELECT id FROM numbered") == ["1", "2"]
-
-
-@family
 def test_a_disabled_event_stays_disabled_after_a_switchover_and_in_the_backup_of_a_replica():
     def assert_statuses(db):
         statuses = "SELECT EVENT_NAME, STATUS FROM information_schema.EVENTS ORDER BY 1"
@@ -311,93 +142,6 @@ def test_a_disabled_event_stays_disabled_after_a_switchover_and_in_the_backup_of
         assert_statuses(cluster.db)
         new.restore_from(cluster, f"--at={at}")
         assert_statuses(new.start().db)
-
-
-@family
-def test_a_copy_keeps_what_neither_a_dump_nor_a_checksum_shows(cluster):
-    db = cluster.db
-    db.sql("CREATE DATABASE h; CREATE TABLE h.f (a FLOAT NOT NULL DEFAULT 1.2345678, b FLOAT DEFAULT 7.6543219)")
-    look = "INSERT INTO f VALUES (); SELECT a * 1e0, b * 1e0 FROM f;"
-    if ENGINE == "mysql":
-        db.sql(
-            """CREATE TABLE s (a BIT(1), b BIT(64), c BLOB, d TINYBLOB, e LONGBLOB, u BINARY(16), t TIMESTAMP, n DATETIME);
-            INSERT INTO s VALUES (1, ~0, REPEAT(x'00ff', 99), '', x'80', RANDOM_BYTES(16), NOW(), NOW());
-            CREATE TABLE j (v JSON);
-            INSERT INTO j SELECT JSON_OBJECT('z', JSON_ARRAY(JSON_ARRAY(a, JSON_OBJECT('t', t, 'n', n)), b, JSON_ARRAY(c, d)),
-              'aa', JSON_OBJECT('e', e, 'same', JSON_ARRAY(1.5, 1.5e0, DATE '2026-01-02', '2026-01-02')), 'uuu', u) FROM s""",
-            "h",
-        )
-        leaves = "JSON_TABLE(JSON_EXTRACT(v, '$**[*]', '$**.*'), '$[*]' COLUMNS (leaf JSON PATH '$')) leaves"
-        look += f"SELECT leaf, JSON_TYPE(leaf) FROM j, {leaves}"
-    cluster.restore(f"--at={cluster.archived()}", "--only=h")
-    assert db.lines(look, "h_restored") == db.lines(look, "h")
-
-
-@pytest.fixture
-def encrypting():
-    keys = directory() / "keys"
-    with Cluster() as cluster, ExitStack() as cleanup:
-        root, settings = cluster.install.root, cluster.database["server_settings"]
-        if ENGINE == "mariadb":
-            keys.write_text(f"1;{'a7' * 32}\n")
-            settings |= {"plugin_load_add": "file_key_management", "file_key_management_filename": keys}
-        else:
-            places = ("/usr/lib/mysql/plugin", "/opt/servers/lib/plugin")
-            plugins = settings["plugin_dir"] = next(place for place in places if Path(f"{root}{place}").exists())
-            Path(f"{root}{plugins}/component_keyring_file.cnf").write_text(f'{{"path": "{keys}", "read_only": false}}')
-            manifest = Path(f"{root}{cluster.install.server}.my")
-            manifest.write_text('{"components": "file://component_keyring_file"}')
-            cleanup.callback(manifest.unlink)
-        yield cluster.start()
-
-
-@family
-def test_a_temporary_server_opens_encrypted_tables(encrypting):
-    db, option = encrypting.db, "ENCRYPTION = 'Y'" if ENGINE == "mysql" else "ENCRYPTED = YES"
-    db.sql(f"CREATE DATABASE e; CREATE TABLE e.t (n INT) {option}; INSERT INTO e.t VALUES (1)")
-    encrypting.back_up()
-    db.sql(f"CREATE TABLE e.late (n INT) {option}; INSERT INTO e.late VALUES (2)")
-    before = contents(db, "e")
-    encrypting.restore(f"--at={encrypting.archived()}", "--only=e")
-    encrypting.restart()
-    for name in ("e", "e_restored"):
-        assert_same(before, contents(db, name))
-
-
-@postgres
-def test_what_a_dump_drops_or_reorders_is_listed(cluster):
-    cluster.db.sql("CREATE TABLE twice AS VALUES (1), (1); CREATE UNIQUE INDEX CONCURRENTLY once ON twice (column1)", force=True)
-    cluster.db.sql("CREATE TABLE heir (own int) INHERITS (twice); ALTER TABLE twice ADD later int")
-    output = cluster.restore(f"--at={cluster.archived()}", "--only=app.twice")
-    assert re.findall("Left out: (.*):", output) == ["index public_restored.once", "the column order of public_restored.heir"]
-
-
-@pytest.mark.engines("mysql")
-def test_many_typed_json_values_do_not_exhaust_the_primary(cluster):
-    db = cluster.db
-    db.sql(
-        """CREATE DATABASE many; USE many; CREATE TABLE s (n DECIMAL(9, 2), t TIMESTAMP, b BIT(1));
-        SET cte_max_recursion_depth = 5000;
-        INSERT INTO s WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < 5000) SELECT n, NOW(), 1 FROM c;
-        CREATE TABLE j (v JSON); INSERT INTO j SELECT JSON_OBJECT('n', n, 't', t, 'b', b) FROM s;
-        INSERT INTO j SELECT JSON_ARRAYAGG(JSON_OBJECT('n', n, 't', t)) FROM s"""
-    )
-
-    def peak_mib():
-        pid = Path(db.sql("SELECT @@pid_file")).read_text().strip()
-        return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) >> 10
-
-    at, before = cluster.archived(), peak_mib()
-    cluster.restore(f"--at={at}", "--only=many")
-    assert peak_mib() - before < 150
-    assert_same(contents(db, "many"), contents(db, "many_restored"))
-
-
-@family
-def test_a_view_on_a_table_named_like_its_database_reads_the_copy(cluster):
-    cluster.db.sql("CREATE DATABASE w; USE w; CREATE TABLE w SELECT 7 AS id; CREATE VIEW v AS SELECT id FROM w")
-    cluster.restore(f"--at={cluster.archived()}", "--only=w")
-    assert cluster.db.sql("DROP DATABASE w; SELECT id FROM w_restored.v") == "7"
 
 
 @family
