@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use regent_engine::Engine;
 use regent_supervisor::protocol::Ask;
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
@@ -34,6 +34,8 @@ pub(crate) struct MovingIn {
     words: RwLock<Option<String>>,
     /// Something has happened that the next turn goes on with.
     due: Notify,
+    /// Whether a take-over waits for the turn to end.
+    is_awaited: watch::Sender<bool>,
 }
 
 /// Files that the settings name may have gone long after the take-over, and no database stands still for that.

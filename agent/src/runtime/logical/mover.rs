@@ -26,6 +26,8 @@ pub(super) struct Mover {
     rest: Rest,
     /// By database, for the copies that this primary has now.
     compared: BTreeMap<String, Compared>,
+    /// The last turn left nothing to do.
+    is_ready: bool,
 }
 
 /// How the copies are while the old server takes the writes.
@@ -61,7 +63,14 @@ fn unverified(database: &str, compared: Option<&Compared>) -> Option<String> {
 
 impl Mover {
     pub(super) fn new(engine: &Arc<dyn Engine>, place: Place) -> Self {
-        Self { engine: Arc::clone(engine), place, is_copying: false, rest: Rest::default(), compared: BTreeMap::new() }
+        Self {
+            engine: Arc::clone(engine),
+            place,
+            is_copying: false,
+            rest: Rest::default(),
+            compared: BTreeMap::new(),
+            is_ready: false,
+        }
     }
 
     /// Another primary may replace the copies.
@@ -161,7 +170,13 @@ impl Mover {
     async fn follow(&mut self, shared: &Shared, logical: &Logical, note: &Note) -> Result<Duration, EngineError> {
         let address = self.address();
         let say = |what: &str| shared.moving_in.say(Some(format!("moves in from {address}, and takes no writes: {what}")));
-        let (words, pause) = match self.standing(shared, logical, note).await? {
+        // A routine survey gives way to a take-over, which makes its own. The next one does not, so retries cannot starve it.
+        let (gives_way, mut is_awaited) = (std::mem::take(&mut self.is_ready), shared.moving_in.is_awaited.subscribe());
+        let standing = tokio::select! {
+            standing = self.standing(shared, logical, note) => standing?,
+            _ = is_awaited.wait_for(|is| *is), if gives_way => return Ok(SOON),
+        };
+        let (words, pause) = match standing {
             // The words of the last failure stay.
             Standing::Due(Step::Copy(_)) if self.rest.lasts() => return Ok(SOON),
             Standing::Stopped(database, why) => {
@@ -183,7 +198,7 @@ impl Mover {
             }
             Standing::Waits(what) => (what, SOON),
             Standing::Follows(distance) => {
-                self.rest = Rest::default();
+                (self.rest, self.is_ready) = (Rest::default(), true);
                 (distance, SELDOM)
             }
         };
@@ -209,6 +224,7 @@ impl Mover {
                 return Ok(Some(why));
             }
         }
+        self.is_ready = true;
         Ok(None)
     }
 

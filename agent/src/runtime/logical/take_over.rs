@@ -28,7 +28,10 @@ pub(crate) async fn take_over(shared: &Arc<Shared>, lost: bool, dry_run: bool) -
     let task = tokio::spawn(async move {
         let busy = || ActError::Conflict(shared.moving_in.warning().unwrap_or_else(|| "the move has only just begun".to_owned()));
         let mover = shared.moving_in.mover.get().ok_or_else(busy)?;
-        let mover = timeout(TURN, mover.lock()).await.map_err(|_| busy())?;
+        shared.moving_in.is_awaited.send_replace(!dry_run);
+        let locked = timeout(TURN, mover.lock()).await;
+        shared.moving_in.is_awaited.send_replace(false);
+        let mover = locked.map_err(|_| busy())?;
         let (logical, note) = mover.take_up(&shared).await.map_err(refused)?;
         let note = note.ok_or_else(busy)?;
         see_ready(&shared, &mover, &logical, &note, lost).await.inspect_err(|_| shared.moving_in.due.notify_one())?;

@@ -40,7 +40,7 @@ impl Scene<'_> {
     /// The primary is killed at random instants of take-overs, until one has succeeded.
     pub(super) async fn interrupt_take_overs(&self, seed: u64) -> Result<String> {
         let mut random = StdRng::seed_from_u64(seed);
-        for attempt in 1.. {
+        for attempt in 1..=12 {
             let view = self.cluster.wait_healthy(WHOLE).await?;
             let mut asks =
                 regentctl_command(self.cluster, &["take-over", "--yes"])?.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
@@ -61,7 +61,7 @@ impl Scene<'_> {
                 return Ok(format!("taken over at attempt {attempt}, with the primary killed in each"));
             }
         }
-        unreachable!("there is always another attempt")
+        anyhow::bail!("no take-over succeeded, though the last ones had seconds before the primary was killed")
     }
 
     /// Nobody may say that it is lost while it answers; and once it is, it never takes writes again.
