@@ -110,6 +110,8 @@ impl Wanted {
 
     /// Asks the archive process for it. Blocks.
     pub(crate) fn ask(&self, home: &Path) -> std::io::Result<()> {
+        // Until this one begins, the status would show the output of the last one, such as a dry run.
+        let _none = fs::remove_file(home.join(SAID));
         put(&home.join(WANTED), &serde_json::to_vec(self)?, Reader::Beside)
     }
 
@@ -280,5 +282,14 @@ mod tests {
         assert_eq!(Wanted::read(home.path()), Some(wanted));
         end(7, true, home.path());
         assert_eq!((Told::of(home.path(), 7), Told::of(home.path(), 8), is_under_way(home.path())), (Some(true), None, false));
+    }
+
+    #[test]
+    fn a_new_request_does_not_show_the_output_of_the_last() {
+        let home = tempfile::tempdir().unwrap();
+        fs::write(home.path().join(SAID), "Nothing was changed: this was a dry run.").unwrap();
+        let wanted = Wanted { id: 2, to: Some(RestoreWish::Latest), founding: None, dry_run: false, system_id: String::new() };
+        wanted.ask(home.path()).unwrap();
+        assert_eq!(Told::said(home.path()), "");
     }
 }

@@ -31,7 +31,7 @@ fn plugin_dirs(settings: &Settings<'_>, supervisor: &Supervisor) -> Vec<PathBuf>
     let of_program = supervisor.command.first().and_then(|program| Path::new(program).ancestors().nth(2));
     let bases = BASE_DIRS.map(Path::new).into_iter().chain(of_program).chain(settings.get("basedir").copied());
     let folders = bases.flat_map(|base| PLUGIN_DIRS.map(|folder| base.join(folder)));
-    let root = supervisor.root.as_deref().unwrap_or(Path::new("/"));
+    let root = supervisor.root.as_deref().unwrap_or_else(|| Path::new("/"));
     let in_root = |folder: PathBuf| Some(root.join(folder.strip_prefix("/").ok()?));
     folders.chain(settings.get("plugin_dir").map(PathBuf::from)).filter_map(in_root).collect()
 }
