@@ -142,27 +142,27 @@ rows:
   # Generated schemas through every data path. The cost of data/released includes building that release.
   - name: data/partial
     needs: [root, micromamba]
-    seconds: 300
+    seconds: 240
     run: chaos/data/run.sh $ENGINE test_partial.py
   - name: data/physical
     needs: [root, micromamba]
-    seconds: 360
+    seconds: 300
     run: chaos/data/run.sh $ENGINE test_physical.py
   - name: data/migration
     needs: [root, micromamba]
-    seconds: 360
+    seconds: 270
     run: chaos/data/run.sh $ENGINE test_migration.py
   - name: data/copies
     needs: [root, micromamba]
-    seconds: 300
+    seconds: 150
     run: chaos/data/run.sh $ENGINE test_copies.py
   - name: data/isolation
     needs: [root, micromamba]
-    seconds: 300
+    seconds: 120
     run: chaos/data/run.sh $ENGINE test_isolation.py
   - name: data/hazards
     needs: [root, micromamba]
-    seconds: 300
+    seconds: 180
     run: chaos/data/run.sh $ENGINE test_hazards.py
   - name: data/released
     needs: [root, micromamba]
