@@ -200,6 +200,11 @@ automountServiceAccountToken: false
                         "nullable": true,
                         "type": "string"
                       },
+                      "drillAt": {
+                        "description": "When a restore drill runs: a schedule as for `at`, or \"off\". Absent: daily, an hour before a base backup.",
+                        "nullable": true,
+                        "type": "string"
+                      },
                       "keep": {
                         "description": "How long backups are kept: \"7d 4w 12m\".",
                         "nullable": true,
@@ -437,7 +442,7 @@ automountServiceAccountToken: false
                 "x-kubernetes-validations": [
                   {
                     "message": "a database begins once: to restore, make another Database with `from`",
-                    "rule": "has(self.from) == has(oldSelf.from) && (!has(self.from) || self.from == oldSelf.from)"
+                    "rule": "!has(self.from) || (has(oldSelf.from) && self.from == oldSelf.from)"
                   },
                   {
                     "message": "volumes cannot change their class: make another Database with `from`",
@@ -479,6 +484,11 @@ automountServiceAccountToken: false
                     "properties": {
                       "at": {
                         "description": "When a copy is made: \"02:30 Europe/Berlin\", or a line of cron. Absent: a minute of the night.",
+                        "nullable": true,
+                        "type": "string"
+                      },
+                      "drillAt": {
+                        "description": "When a restore drill runs: a schedule as for `at`, or \"off\". Absent: daily, an hour before a base backup.",
                         "nullable": true,
                         "type": "string"
                       },
