@@ -158,6 +158,6 @@ fn prepare(target: &Path, bytes: u64) -> Result<(), Error> {
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
     match spawn_blocking(work).await {
         Ok(done) => done,
-        Err(error) => Err(Error::Invalid(format!("a worker ended: {error}"))),
+        Err(error) => Err(Error::local("run", Path::new("a worker thread"))(error.into())),
     }
 }

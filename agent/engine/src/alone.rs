@@ -116,5 +116,7 @@ pub trait Alone: Send + Sync {
     ///
     /// # Errors
     /// The server does not answer.
-    async fn hand_over(&self, handover: &Handover, deadline: Duration) -> Result<Vec<String>, EngineError>;
+    async fn hand_over(&self, _handover: &Handover, _deadline: Duration) -> Result<Vec<String>, EngineError> {
+        Err(EngineError::unsupported("finish the restore"))
+    }
 }

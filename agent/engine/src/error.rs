@@ -133,6 +133,10 @@ impl EngineError {
         Self { detail: format!("{object}: {}", self.detail), ..self }
     }
 
+    pub(crate) fn unsupported(doing: &'static str) -> Self {
+        Self::new(doing, Fault::Refused, "this engine does not support it")
+    }
+
     /// A failed call.
     #[must_use]
     pub fn new(doing: &'static str, fault: Fault, detail: impl Into<String>) -> Self {

@@ -11,6 +11,7 @@
 mod adoption;
 pub mod alone;
 pub mod client_rules;
+mod compat;
 pub mod config;
 pub mod error;
 pub mod examine;
@@ -63,7 +64,7 @@ pub use mariadb::Mariadb;
 pub use my_homes::{homes, leads_elsewhere, parts_data};
 pub use mysql::Mysql;
 pub use outside::{Look, Outside, Permit, Place};
-pub use part::{Part, Parts};
+pub use part::{Part, PartialRestore, Parts};
 pub use passwords::{Passwords, check_member};
 pub use people::{Login, NewPassword, People};
 pub use postgres::Postgres;
@@ -200,6 +201,9 @@ pub trait Engine: Send + Sync {
 
     /// How one database or table leaves a server, and comes into another.
     fn parts(&self) -> &dyn Parts;
+
+    /// Restores one database or table, and compares the copy.
+    fn partial_restore(&self) -> &dyn PartialRestore;
 
     /// What a private server of this engine can be asked besides; `None` where there are no bases of it yet.
     fn alone(&self) -> Option<&dyn Alone> {

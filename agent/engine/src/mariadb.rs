@@ -60,7 +60,7 @@ use heard::Heard;
 
 /// The local MariaDB server.
 pub struct Mariadb {
-    config: Config,
+    pub(crate) config: Config,
     /// Orders; one at a time.
     control: Arc<Kept>,
     /// Questions: an order that blocks must not silence them.
@@ -87,7 +87,7 @@ pub struct Mariadb {
     places: my_places::Places,
     brake: my_brake::Brake,
     events: my_events::Events,
-    parts: crate::my_part::PartialRestore,
+    parts: crate::my_part::Restorer,
     reviewed: StdMutex<review::Known>,
 }
 
@@ -125,7 +125,7 @@ impl Mariadb {
             logs: my_kept_log::Found::default(),
             places: my_places::Places::of(EngineKind::Mariadb),
             brake: my_brake::Brake::of(EngineKind::Mariadb, &config),
-            parts: crate::my_part::PartialRestore::new(EngineKind::Mariadb, &config),
+            parts: crate::my_part::Restorer::new(EngineKind::Mariadb, &config),
             reviewed: StdMutex::default(),
             config,
         })

@@ -97,7 +97,7 @@ impl Events {
     async fn turn_on_primary(&self, session: &mut Session, call: &Call) -> Result<Option<MutexGuard<'_, ()>>, EngineError> {
         let taken = timeout_at(call.until, self.turn.lock()).await;
         let turn = taken.map_err(|_| call.error(Fault::Timeout, "another write of the agent waits for a replica"))?;
-        Ok(session.row(call, "SELECT @@GLOBAL.read_only AS closed").await?.is_some_and(|row| !row.flag("closed")).then_some(turn))
+        Ok(session.is_writable(call).await?.then_some(turn))
     }
 }
 

@@ -17,25 +17,26 @@ use crate::host::Host;
 use crate::my_copy::{self, Program, ProgramKind, Sink, Source, Storage, names, qualified, step};
 use crate::my_events;
 use crate::my_session::{Target, identifier, literal};
-use crate::part::{Destination, Part, Parts, Report, STAGING, Script, missing};
+use crate::part::{Destination, Part, PartialRestore, Report, STAGING, Script, missing};
 use plan::Plan;
+pub(crate) use primary::account;
 use primary::{Created, Primary};
 
 const DOING: &str = "restore";
 
-pub(crate) struct PartialRestore {
+pub(crate) struct Restorer {
     kind: EngineKind,
     own: Target,
     created: Mutex<Created>,
 }
 
-fn admin(kind: EngineKind, config: &Config) -> Target {
+pub(crate) fn admin(kind: EngineKind, config: &Config) -> Target {
     let target = Target::new("127.0.0.1", config.admin_port, "regent", &config.admin_password);
     if kind == EngineKind::Mariadb { target.without_tls() } else { target }
 }
 
 #[async_trait]
-impl Parts for PartialRestore {
+impl PartialRestore for Restorer {
     async fn check_free(&self, part: &Part, into: &str) -> Result<(), EngineError> {
         Primary::connect(self.kind, &self.own).await?.check_free(part, into).await
     }
@@ -97,7 +98,7 @@ impl Parts for PartialRestore {
     }
 }
 
-impl PartialRestore {
+impl Restorer {
     pub(crate) fn new(kind: EngineKind, config: &Config) -> Self {
         Self { kind, own: admin(kind, config), created: Mutex::default() }
     }

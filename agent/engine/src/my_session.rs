@@ -150,6 +150,11 @@ impl Session {
         Ok(self.rows(call, sql).await?.into_iter().next())
     }
 
+    /// MariaDB lets the agent's account write to a read-only server, so the agent asks before it writes.
+    pub(crate) async fn is_writable(&mut self, call: &Call) -> Result<bool, SqlError> {
+        Ok(self.row(call, "SELECT @@GLOBAL.read_only AS read_only").await?.is_some_and(|row| !row.flag("read_only")))
+    }
+
     /// Whether it must not be used again.
     pub(crate) fn is_broken(&self) -> bool {
         self.busy

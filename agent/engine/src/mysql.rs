@@ -70,7 +70,7 @@ const AGENT: &str = "regent";
 
 /// The local MySQL server.
 pub struct Mysql {
-    config: Config,
+    pub(crate) config: Config,
     control: Kept,
     status: Kept,
     unlogged: Kept,
@@ -92,7 +92,7 @@ pub struct Mysql {
     places: my_places::Places,
     brake: my_brake::Brake,
     events: my_events::Events,
-    parts: crate::my_part::PartialRestore,
+    parts: crate::my_part::Restorer,
 }
 
 // === impl Mysql ===
@@ -125,7 +125,7 @@ impl Mysql {
             logs: my_kept_log::Found::default(),
             places: my_places::Places::of(EngineKind::Mysql),
             brake: my_brake::Brake::of(EngineKind::Mysql, &config),
-            parts: crate::my_part::PartialRestore::new(EngineKind::Mysql, &config),
+            parts: crate::my_part::Restorer::new(EngineKind::Mysql, &config),
             config,
         })
     }
@@ -196,6 +196,10 @@ impl Engine for Mysql {
     }
 
     fn parts(&self) -> &dyn crate::Parts {
+        self
+    }
+
+    fn partial_restore(&self) -> &dyn crate::PartialRestore {
         &self.parts
     }
 

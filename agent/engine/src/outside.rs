@@ -81,6 +81,15 @@ pub trait Outside: Send + Sync {
     /// It does not answer, or not to this account.
     async fn look(&self, deadline: Duration) -> Result<Look, EngineError>;
 
+    /// Succeeds always: [`Outside::copy`] compares each table with its source.
+    ///
+    /// # Errors
+    /// None.
+    #[deprecated(note = "the copy is checked while it is made")]
+    async fn check_copy(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     /// Makes a complete copy as [`crate::Engine::reclone`] does, where it gives members none as a primary would. Says whether it did.
     ///
     /// # Errors

@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use regent_core::EngineKind;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
+pub use crate::compat::parts::Parts;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
@@ -74,7 +75,7 @@ pub struct Report {
 
 /// The steps of a partial restore. `into` names a database, or the schema of a PostgreSQL table.
 #[async_trait]
-pub trait Parts: Send + Sync {
+pub trait PartialRestore: Send + Sync {
     /// On the primary: checks that the name is free. Changes nothing.
     ///
     /// # Errors
@@ -100,7 +101,7 @@ pub trait Parts: Send + Sync {
         hold_events: bool,
     ) -> Result<Report, EngineError>;
 
-    /// Removes from the primary what [`Parts::restore`] needed there, also after it failed or was cancelled.
+    /// Removes from the primary what [`PartialRestore::restore`] needed there, also after it failed or was cancelled.
     ///
     /// # Errors
     /// The server is unreachable, or no longer the primary.

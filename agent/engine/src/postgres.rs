@@ -40,7 +40,7 @@ mod kept_log;
 mod logical;
 mod outside;
 mod owned;
-mod part;
+pub(crate) mod part;
 mod passwords;
 mod pending;
 mod people;
@@ -52,7 +52,7 @@ mod renew;
 mod review;
 mod rewind;
 mod rule;
-mod session;
+pub(crate) mod session;
 mod settings;
 mod spaces;
 mod status;
@@ -92,9 +92,9 @@ pub use logical::{Compared, Logical, Survey};
 use session::{Call, Kept, Lease, Target};
 /// The local PostgreSQL server.
 pub struct Postgres {
-    config: Config,
+    pub(crate) config: Config,
     /// For orders.
-    control: Kept,
+    pub(crate) control: Kept,
     /// For looks and probes: never behind an order.
     status: Kept,
     /// For commits that wait for replicas.
@@ -472,6 +472,10 @@ impl Engine for Postgres {
     }
 
     fn parts(&self) -> &dyn crate::Parts {
+        self
+    }
+
+    fn partial_restore(&self) -> &dyn crate::PartialRestore {
         self
     }
 

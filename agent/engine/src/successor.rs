@@ -60,5 +60,13 @@ pub trait Successor: Send + Sync {
     ///
     /// # Errors
     /// Any of it failed.
-    async fn look_around(&self, lineage: &Lineage, deadline: Duration) -> Result<(), EngineError>;
+    async fn look_around(&self, deadline: Duration) -> Result<(), EngineError>;
+
+    /// After [`Successor::look_around`]: runs the statements of [`Lineage::carried`].
+    ///
+    /// # Errors
+    /// A statement failed.
+    async fn restore_carried(&self, _lineage: &Lineage, _deadline: Duration) -> Result<(), EngineError> {
+        Err(EngineError::unsupported("restore the subscriptions"))
+    }
 }

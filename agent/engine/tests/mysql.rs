@@ -246,3 +246,11 @@ async fn rows_that_differ_from_the_primarys_are_found_and_writes_give_no_false_a
 async fn rows_are_read_by_nobody_on_the_way_and_who_merely_answers_at_a_primarys_address_learns_nothing() {
     support::wired::know_each_other(&MYSQL, "mysql-wired").await;
 }
+
+#[tokio::test]
+async fn the_released_interface_copies_a_table() {
+    let cluster = Cluster::serving(&MYSQL, "mysql-released", 1).await;
+    insert(&mut cluster.client(0).await, 7).await.expect("write");
+    support::released::copy_table(cluster.engine(0), &cluster.members[0].host, "app_db.t", async {}).await;
+    becomes(&mut cluster.client(0).await, "SELECT COUNT(*) FROM copied.t WHERE id = 7", 1).await;
+}

@@ -372,3 +372,16 @@ async fn a_replica_with_lower_settings_than_its_new_primary_says_so_and_a_restar
     cluster.all_attached(0).await;
     replica.freeze().await;
 }
+
+#[tokio::test]
+async fn the_released_interface_copies_a_table() {
+    let cluster = Cluster::new("pg-released", 2).await;
+    let primary = &cluster.members[0];
+    let mut client = cluster::app(primary.port).await.expect("connect");
+    sqlx::raw_sql("CREATE TABLE one AS SELECT 7 AS id").execute(&mut client).await.expect("a table");
+    let table: String = sqlx::query_scalar("SELECT current_database() || '.one'").fetch_one(&mut client).await.expect("its name");
+    // The dump moves the table on its source, which here is the target too.
+    let clear = async { sqlx::raw_sql("DROP SCHEMA copied CASCADE").execute(&mut client).await.expect("drop") };
+    support::released::copy_table(&primary.engine, &primary.host, &table, clear).await;
+    assert_eq!(sqlx::query_scalar::<_, i32>("SELECT id FROM copied.one").fetch_one(&mut client).await.expect("read"), 7);
+}

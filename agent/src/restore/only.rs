@@ -167,7 +167,7 @@ impl Only {
     async fn load(&self, (config, me): (&Config, MemberId), backup: (&Choice, &Secret), dry_run: bool) -> anyhow::Result<Report> {
         let epoch = see_primary(config).await?;
         let live = config.engine_config(me).map_err(anyhow::Error::msg)?.context("no database server")?;
-        engine_of(config.engine, live.clone())?.parts().check_free(&self.part, &self.into).await?;
+        engine_of(config.engine, live.clone())?.partial_restore().check_free(&self.part, &self.into).await?;
         let mut source = None;
         let loaded = with_restored((config, me), scratch::ONLY, backup, async |server| {
             source = Some(server.shared_engine()).filter(|_| !dry_run);
@@ -179,7 +179,7 @@ impl Only {
         })
         .await;
         if let Some(source) = source
-            && let Err(error) = source.parts().clean_up(&live).await
+            && let Err(error) = source.partial_restore().clean_up(&live).await
         {
             eprintln!("Warning: the database {STAGING} may be left. The next `--only` removes it. {error}");
         }
@@ -194,7 +194,7 @@ impl Only {
     }
 
     async fn copy(&self, server: &Private, config: &Config, to: Destination<'_>) -> anyhow::Result<Report> {
-        let (parts, teller) = (server.engine().parts(), Teller::new("copying and comparing"));
+        let (parts, teller) = (server.engine().partial_restore(), Teller::new("copying and comparing"));
         self.see_room_for(parts.find(&self.part).await?, config)?;
         make_pipe(&server.run_dir().join(FIFO))?;
         let report = parts.restore(server.host(), &self.part, &self.into, to, self.hold_events).await?;

@@ -202,7 +202,8 @@ impl<'a> Work<'a> {
             // Whoever remembers the history of a number must not take another one for it.
             server.engine().pass_timelines(server.host(), newest.saturating_add(LEFT_OUT), SHORT).await?;
         }
-        successor(&server)?.look_around(&old.lineage, LONG).await?;
+        successor(&server)?.look_around(LONG).await?;
+        successor(&server)?.restore_carried(&old.lineage, LONG).await?;
         if read_all {
             println!("reading all tables …");
             let begun = Instant::now();

@@ -66,6 +66,10 @@ impl Engine for Mariadb {
     }
 
     fn parts(&self) -> &dyn crate::Parts {
+        self
+    }
+
+    fn partial_restore(&self) -> &dyn crate::PartialRestore {
         &self.parts
     }
 

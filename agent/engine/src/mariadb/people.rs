@@ -77,7 +77,7 @@ impl Mariadb {
         // `read_only` does not bind the agent: no write of its own may come after a demotion.
         let _turn = tokio::time::timeout_at(call.until, self.logged_write.lock()).await.map_err(|_| late())?;
         let mut session = self.logged.connect(call).await?;
-        let writable = session.row(call, "SELECT @@GLOBAL.read_only AS closed").await?.is_some_and(|row| !row.flag("closed"));
+        let writable = session.is_writable(call).await?;
         if !writable {
             return Err(call.error(Fault::ReadOnly, "the server is no primary any more"));
         }

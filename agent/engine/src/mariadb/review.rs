@@ -50,9 +50,8 @@ impl Mariadb {
             // A person has done it.
             self.known().outdated = None;
         }
-        let role = sql.row(&call, "SELECT @@GLOBAL.read_only AS closed").await?;
         // Who may change them does so on the primary.
-        if role.is_none_or(|row| row.flag("closed")) {
+        if !sql.is_writable(&call).await? {
             return Ok(());
         }
         let tables = self.without_transactions(&mut sql, &call).await?;

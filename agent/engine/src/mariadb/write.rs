@@ -38,8 +38,7 @@ const LATE: &str = "AND info REGEXP '^(?s)(\\\\s|/\\\\*.*?\\\\*/|(--|#).*?\\\\n)
 /// See [`crate::Engine::probe_write`]. The session writes no binlog.
 pub(super) async fn probe(sql: &mut Session, call: &Call) -> Result<(), EngineError> {
     // The agent's account could write to a read-only server.
-    let row = sql.row(call, "SELECT @@GLOBAL.read_only AS read_only").await?;
-    if row.is_none_or(|row| row.flag("read_only")) {
+    if !sql.is_writable(call).await? {
         return Err(call.error(Fault::ReadOnly, "read_only is ON"));
     }
     Ok(sql.run(call, PROBE).await?)

@@ -171,7 +171,7 @@ impl Primary {
 
     /// The agent's account could write to a demoted MariaDB primary, which would then diverge from the next one.
     async fn write(&mut self, sql: &str) -> Result<(), EngineError> {
-        if self.session.row(&step(), "SELECT @@GLOBAL.read_only AS read_only").await?.is_none_or(|row| row.flag("read_only")) {
+        if !self.session.is_writable(&step()).await? {
             return Err(EngineError::new(DOING, Fault::ReadOnly, "this server is not the primary any more"));
         }
         Ok(self.session.run(&step(), sql).await?)
@@ -190,7 +190,7 @@ fn pattern(database: &str) -> String {
 }
 
 /// An account as the server lists it: `'o'brien'@'%'`, with nothing escaped.
-fn account(listed: &str) -> Option<String> {
+pub(crate) fn account(listed: &str) -> Option<String> {
     let (user, host) = listed.strip_prefix('\'')?.strip_suffix('\'')?.rsplit_once("'@'")?;
     // A MariaDB role has no host.
     Some(if host.is_empty() { literal(user) } else { format!("{}@{}", literal(user), literal(host)) })

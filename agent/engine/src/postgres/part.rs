@@ -19,7 +19,7 @@ use crate::Engine as _;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::part::{Destination, Part, Parts, Report, STAGING, missing, taken};
+use crate::part::{Destination, Part, PartialRestore, Report, STAGING, missing, taken};
 use crate::types::SyncRule;
 use script::Plan;
 
@@ -29,7 +29,7 @@ const LONG: Duration = Duration::from_secs(7 * 24 * 3600);
 const SHORT: Duration = Duration::from_secs(600);
 
 #[async_trait]
-impl Parts for Postgres {
+impl PartialRestore for Postgres {
     async fn check_free(&self, part: &Part, into: &str) -> Result<(), EngineError> {
         let databases = self.ask_in("postgres", "SELECT datname AS name FROM pg_database").await?;
         let Some(table) = &part.table else {
@@ -117,7 +117,7 @@ impl Parts for Postgres {
 }
 
 /// How a tool gets in.
-pub(super) fn way(config: &Config, name: &str, database: &str) -> (Vec<(String, String)>, FileContent) {
+pub(crate) fn way(config: &Config, name: &str, database: &str) -> (Vec<(String, String)>, FileContent) {
     let path = config.run_dir.join(name);
     let env = [
         ("PGHOST", "127.0.0.1".to_owned()),

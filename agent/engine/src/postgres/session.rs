@@ -20,34 +20,34 @@ use tokio::time::Instant;
 
 use crate::error::{EngineError, Fault};
 
-pub(super) use lease::{Kept, Lease};
-pub(super) use row::Row;
-pub(super) use target::Target;
+pub(crate) use lease::{Kept, Lease};
+pub(crate) use row::Row;
+pub(crate) use target::Target;
 
 /// What is being done, and until when; each statement of a call shares it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Call {
+pub(crate) struct Call {
     /// For the error: a bare verb.
-    pub(super) doing: &'static str,
+    pub(crate) doing: &'static str,
     /// The end of the whole call.
-    pub(super) until: Instant,
+    pub(crate) until: Instant,
 }
 
 // === impl Call ===
 
 impl Call {
     /// A call that starts now.
-    pub(super) fn new(doing: &'static str, deadline: Duration) -> Self {
+    pub(crate) fn new(doing: &'static str, deadline: Duration) -> Self {
         Self { doing, until: Instant::now() + deadline }
     }
 
     /// An error of this call's.
-    pub(super) fn error(&self, fault: Fault, detail: impl Into<String>) -> EngineError {
+    pub(crate) fn error(&self, fault: Fault, detail: impl Into<String>) -> EngineError {
         EngineError::new(self.doing, fault, detail)
     }
 
     /// Waits a moment, or fails when the call's time is over. Between two looks at something that sends no event.
-    pub(super) async fn pause(&self, moment: Duration, waiting_for: &str) -> Result<(), EngineError> {
+    pub(crate) async fn pause(&self, moment: Duration, waiting_for: &str) -> Result<(), EngineError> {
         if Instant::now() + moment >= self.until {
             return Err(self.error(Fault::Timeout, format!("waiting for {waiting_for}")));
         }
@@ -57,7 +57,7 @@ impl Call {
 }
 
 /// Asks again whenever a replay has ended the question: one that is behind waits for no query. The deadline of `ask`'s call ends this.
-pub(super) async fn despite_replay<T, F: Future<Output = Result<T, EngineError>>>(ask: impl Fn() -> F) -> Result<T, EngineError> {
+pub(crate) async fn despite_replay<T, F: Future<Output = Result<T, EngineError>>>(ask: impl Fn() -> F) -> Result<T, EngineError> {
     loop {
         match ask().await {
             Err(error) if error.detail.ends_with("(40001)") => {}
@@ -67,12 +67,12 @@ pub(super) async fn despite_replay<T, F: Future<Output = Result<T, EngineError>>
 }
 
 /// `text` as an SQL literal, quotes included (`standard_conforming_strings` is on in every session of ours).
-pub(super) fn literal(text: &str) -> String {
+pub(crate) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
 /// `name` as an SQL identifier, quotes included.
-pub(super) fn identifier(name: &str) -> String {
+pub(crate) fn identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 

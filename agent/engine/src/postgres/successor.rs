@@ -123,16 +123,20 @@ impl Successor for Postgres {
         run_tool(host, DOING, Tool::PgUpgrade, args, Vec::new(), Vec::new(), LONG).await.map(drop)
     }
 
-    async fn look_around(&self, lineage: &Lineage, deadline: Duration) -> Result<(), EngineError> {
+    async fn look_around(&self, deadline: Duration) -> Result<(), EngineError> {
         self.promote(&SyncRule::none(), deadline).await?;
+        self.sort_anew(Call::new("sort texts anew", deadline)).await?;
+        // Before version 18 none come along, and without any the first queries read whole tables.
+        self.in_each_database(Call::new("gather statistics", deadline), "SET default_statistics_target = 1; ANALYZE").await
+    }
+
+    async fn restore_carried(&self, lineage: &Lineage, deadline: Duration) -> Result<(), EngineError> {
         for same in lineage.carried.chunk_by(|one, other| one.0 == other.0) {
             let target = self.control.target().clone().in_database(&same[0].0).with("session_replication_role", "replica");
             let batch: Vec<&str> = same.iter().map(|(_, statement)| statement.as_str()).collect();
             target.connect(Call::new("restore the subscriptions", deadline)).await?.run(&batch.join("; ")).await?;
         }
-        self.sort_anew(Call::new("sort texts anew", deadline)).await?;
-        // Before version 18 none come along, and without any the first queries read whole tables.
-        self.in_each_database(Call::new("gather statistics", deadline), "SET default_statistics_target = 1; ANALYZE").await
+        Ok(())
     }
 }
 

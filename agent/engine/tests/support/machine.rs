@@ -21,6 +21,7 @@ pub(crate) mod kept_log;
 pub(crate) mod people;
 pub(crate) mod places;
 pub(crate) mod ports;
+pub(crate) mod released;
 pub(crate) mod renewed;
 mod rootfs;
 pub(crate) mod scripts;

@@ -10,13 +10,13 @@ use super::{Call, Row, Target};
 use crate::error::{EngineError, Fault};
 
 /// A connection that is kept between calls; one call at a time.
-pub(in crate::postgres) struct Kept {
+pub(crate) struct Kept {
     target: Target,
     slot: Mutex<Option<PgConnection>>,
 }
 
 /// The right to use a connection, for one call.
-pub(in crate::postgres) struct Lease<'a> {
+pub(crate) struct Lease<'a> {
     call: Call,
     target: &'a Target,
     slot: Slot<'a>,
@@ -40,7 +40,7 @@ enum Slot<'a> {
 
 impl Target {
     /// Opens a connection that ends with the lease.
-    pub(in crate::postgres) async fn connect(&self, call: Call) -> Result<Lease<'_>, EngineError> {
+    pub(crate) async fn connect(&self, call: Call) -> Result<Lease<'_>, EngineError> {
         let connection = self.open(&call).await?;
         Ok(Lease { call, target: self, slot: Slot::Own(Some(connection)), stale: false })
     }
@@ -50,17 +50,17 @@ impl Target {
 
 impl Kept {
     /// Connects on first use.
-    pub(in crate::postgres) fn new(target: Target) -> Self {
+    pub(crate) fn new(target: Target) -> Self {
         Self { target, slot: Mutex::new(None) }
     }
 
     /// Where it connects to.
-    pub(in crate::postgres) fn target(&self) -> &Target {
+    pub(crate) fn target(&self) -> &Target {
         &self.target
     }
 
     /// The kept connection, or a new one. Waits for an earlier call.
-    pub(in crate::postgres) async fn lock(&self, call: Call) -> Result<Lease<'_>, EngineError> {
+    pub(crate) async fn lock(&self, call: Call) -> Result<Lease<'_>, EngineError> {
         let Ok(mut slot) = timeout_at(call.until, self.slot.lock()).await else {
             return Err(call.error(Fault::Timeout, "an earlier call still holds the connection"));
         };
@@ -77,13 +77,13 @@ impl Kept {
 impl Lease<'_> {
     /// Runs a statement or a batch and returns all rows of all results, in order. Every statement of ours is safe to repeat:
     /// a kept connection that turns out to be dead is replaced once.
-    pub(in crate::postgres) async fn rows(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
+    pub(crate) async fn rows(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
         self.ask(sql, Way::Simple).await
     }
 
     /// The same for one statement that a kept connection asks again and again: the server keeps its plan, which costs many times what
     /// the answer does. Its text never changes, and all its columns are of the type `text`.
-    pub(in crate::postgres) async fn often(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
+    pub(crate) async fn often(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
         self.ask(sql, Way::Prepared).await
     }
 
@@ -125,33 +125,33 @@ impl Lease<'_> {
     }
 
     /// Runs a statement or a batch; rows are dropped.
-    pub(in crate::postgres) async fn run(&mut self, sql: &str) -> Result<(), EngineError> {
+    pub(crate) async fn run(&mut self, sql: &str) -> Result<(), EngineError> {
         self.rows(sql).await.map(|_| ())
     }
 
     /// Exactly one row.
-    pub(in crate::postgres) async fn row(&mut self, sql: &str) -> Result<Row, EngineError> {
+    pub(crate) async fn row(&mut self, sql: &str) -> Result<Row, EngineError> {
         let rows = self.rows(sql).await?;
         self.first(rows)
     }
 
     /// Of an answer that must have a row.
-    pub(in crate::postgres) fn first(&self, rows: Vec<Row>) -> Result<Row, EngineError> {
+    pub(crate) fn first(&self, rows: Vec<Row>) -> Result<Row, EngineError> {
         rows.into_iter().next().ok_or_else(|| self.call.error(Fault::Server, "the server returned no row"))
     }
 
     /// The server's major version, as it said when the connection was opened.
-    pub(in crate::postgres) fn major(&mut self) -> Option<u32> {
+    pub(crate) fn major(&mut self) -> Option<u32> {
         self.slot.get().as_ref()?.server_version_num().map(|number| number / 10_000)
     }
 
     /// Another call goes on by the same connection.
-    pub(in crate::postgres) fn go_on(&mut self, call: Call) {
+    pub(crate) fn go_on(&mut self, call: Call) {
         self.call = call;
     }
 
     /// The call that this is for.
-    pub(in crate::postgres) fn call(&self) -> Call {
+    pub(crate) fn call(&self) -> Call {
         self.call
     }
 }

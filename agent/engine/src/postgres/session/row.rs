@@ -5,7 +5,7 @@ use sqlx::{Column as _, Row as _};
 
 /// One row, all columns as text.
 #[derive(Clone, Debug)]
-pub(in crate::postgres) struct Row(Vec<(String, Option<String>)>);
+pub(crate) struct Row(Vec<(String, Option<String>)>);
 
 // === impl Row ===
 
@@ -16,22 +16,22 @@ impl Row {
     }
 
     /// The column's text; `None` when it is NULL or there is no such column.
-    pub(in crate::postgres) fn optional(&self, column: &str) -> Option<&str> {
+    pub(crate) fn optional(&self, column: &str) -> Option<&str> {
         self.0.iter().find(|(name, _)| name == column).and_then(|(_, value)| value.as_deref())
     }
 
     /// The column's text; empty when it is NULL or there is no such column.
-    pub(in crate::postgres) fn text(&self, column: &str) -> &str {
+    pub(crate) fn text(&self, column: &str) -> &str {
         self.optional(column).unwrap_or_default()
     }
 
     /// The column as a boolean.
-    pub(in crate::postgres) fn flag(&self, column: &str) -> bool {
+    pub(crate) fn flag(&self, column: &str) -> bool {
         matches!(self.text(column), "t" | "true")
     }
 
     /// The column as a number or an LSN; `None` when it is NULL or none.
-    pub(in crate::postgres) fn parse<T: std::str::FromStr>(&self, column: &str) -> Option<T> {
+    pub(crate) fn parse<T: std::str::FromStr>(&self, column: &str) -> Option<T> {
         self.optional(column).and_then(|text| text.parse().ok())
     }
 }

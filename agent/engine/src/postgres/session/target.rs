@@ -17,7 +17,7 @@ use crate::wire::{POSTGRES_REQUEST, UNVERIFIED, Way};
 
 /// Where to connect, and as whom.
 #[derive(Clone)]
-pub(in crate::postgres) struct Target {
+pub(crate) struct Target {
     host: String,
     port: u16,
     /// The server's socket, used instead of the port wherever it can be seen from here.
@@ -38,7 +38,7 @@ pub(in crate::postgres) struct Target {
 
 impl Target {
     /// A server on `host:port`; each session gets the settings that keep our own statements bounded and unlogged.
-    pub(in crate::postgres) fn new(host: &str, port: u16, user: &str, password: &Secret) -> Self {
+    pub(crate) fn new(host: &str, port: u16, user: &str, password: &Secret) -> Self {
         let settings = vec![
             ("standard_conforming_strings", "on".to_owned()),
             ("statement_timeout", "30000".to_owned()),
@@ -76,7 +76,7 @@ impl Target {
 
     /// Another member's server, as a replica of this member: verified, where that can be; else it must know the password itself. Outside
     /// of the cluster the rules are people's.
-    pub(in crate::postgres) fn to_member(config: &Config, member: Option<MemberId>, host: &str, port: u16) -> Self {
+    pub(crate) fn to_member(config: &Config, member: Option<MemberId>, host: &str, port: u16) -> Self {
         let way = member.and_then(|member| {
             let verified = config.wire.way(EngineKind::Postgres, member, host, port);
             verified.or_else(|| (!member.is_outside()).then(|| Way::wary(host, port)))
@@ -86,44 +86,44 @@ impl Target {
     }
 
     /// While it cannot be verified nobody is sent anything.
-    pub(in crate::postgres) fn only_verified(self, only_so: bool) -> Self {
+    pub(crate) fn only_verified(self, only_so: bool) -> Self {
         Self { only_so, ..self }
     }
 
     /// As somebody else.
-    pub(in crate::postgres) fn for_user(mut self, user: &str, password: &Secret) -> Self {
+    pub(crate) fn for_user(mut self, user: &str, password: &Secret) -> Self {
         user.clone_into(&mut self.user);
         self.password = password.clone();
         self
     }
 
     /// Over this unix socket when it exists.
-    pub(in crate::postgres) fn with_socket(mut self, socket: PathBuf) -> Self {
+    pub(crate) fn with_socket(mut self, socket: PathBuf) -> Self {
         self.socket = Some(socket);
         self
     }
 
     /// In another database.
-    pub(in crate::postgres) fn in_database(mut self, name: &str) -> Self {
+    pub(crate) fn in_database(mut self, name: &str) -> Self {
         name.clone_into(&mut self.database);
         self
     }
 
     /// With another value of a setting.
-    pub(in crate::postgres) fn with(self, name: &'static str, value: &str) -> Self {
+    pub(crate) fn with(self, name: &'static str, value: &str) -> Self {
         let mut other = self.without(name);
         other.settings.push((name, value.to_owned()));
         other
     }
 
     /// With the server's own value of a setting.
-    pub(in crate::postgres) fn without(mut self, name: &str) -> Self {
+    pub(crate) fn without(mut self, name: &str) -> Self {
         self.settings.retain(|(known, _)| *known != name);
         self
     }
 
     /// Settings that only a superuser may have: our statements never wait for a replica and never reach the server's log.
-    pub(in crate::postgres) fn for_superuser(self) -> Self {
+    pub(crate) fn for_superuser(self) -> Self {
         self.with("synchronous_commit", "local")
             .with("log_statement", "none")
             .with("log_min_duration_statement", "-1")
@@ -135,7 +135,7 @@ impl Target {
     }
 
     /// By TCP only, as a client connects.
-    pub(in crate::postgres) fn by_tcp(mut self) -> Self {
+    pub(crate) fn by_tcp(mut self) -> Self {
         self.socket = None;
         self
     }
@@ -208,7 +208,7 @@ impl Target {
 
     /// Returns when a new process of the server asks for the password, which it does not get: it ends without a word in its log. Whatever
     /// else it says is heard by a login.
-    pub(in crate::postgres) async fn knock(&self, call: Call) -> Result<(), EngineError> {
+    pub(crate) async fn knock(&self, call: Call) -> Result<(), EngineError> {
         let asked = async { is_asked_for_password(TcpStream::connect((self.host.as_str(), self.port)).await?, self).await };
         match timeout_at(call.until, asked).await {
             Ok(Ok(true)) => Ok(()),
@@ -219,7 +219,7 @@ impl Target {
 
     /// Returns when the postmaster has acted on every signal that it was sent before this call: it forks nobody for a new
     /// connection before that, and the child answers a request for TLS without any authentication.
-    pub(in crate::postgres) async fn barrier(&self, call: &Call) -> Result<(), EngineError> {
+    pub(crate) async fn barrier(&self, call: &Call) -> Result<(), EngineError> {
         let answer = async {
             match self.visible_socket() {
                 Some(socket) => ask_for_tls(UnixStream::connect(socket.join(format!(".s.PGSQL.{}", self.port))).await?).await,

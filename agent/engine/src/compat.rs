@@ -1,0 +1,3 @@
+//! Interfaces of release `2485ba03` that Regent itself no longer uses. They stay for programs written against it.
+
+pub(crate) mod parts;

@@ -1,0 +1,258 @@
+//! [`Parts`] for MySQL and MariaDB: their dump tool and their client.
+
+use std::path::Path;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use regent_core::EngineKind;
+use regent_supervisor::protocol::{FileContent, Job, Tool};
+
+use super::{Parts, job};
+use crate::config::Config;
+use crate::error::{EngineError, Fault};
+use crate::first_start::option_file;
+use crate::my_part::{account, admin};
+use crate::my_session::{Call, Session, identifier, literal};
+use crate::part::{Part, missing, taken};
+
+/// Reads a copy into MariaDB: `read_only` does not bind the agent's own account, and a demotion does not end its sessions.
+const READER: &str = "restore_part";
+
+macro_rules! impl_parts {
+    ($engine:ident) => {
+        #[async_trait]
+        impl Parts for crate::$engine {
+            async fn take_out(&self, part: &Part, into: &str, to: &Path, deadline: Duration) -> Result<Job, EngineError> {
+                let call = Call::new("take it out of the backup", deadline);
+                let mut session = admin(EngineKind::$engine, &self.config).silent().connect(&call).await?;
+                Dialect { kind: EngineKind::$engine }.take_out(&mut session, &call, &self.config, (part, into, to)).await
+            }
+
+            async fn put_in(&self, part: &Part, into: &str, from: &Path, deadline: Duration) -> Result<Job, EngineError> {
+                let call = Call::new("put it into the cluster", deadline);
+                let mut session = admin(EngineKind::$engine, &self.config).connect(&call).await?;
+                Dialect { kind: EngineKind::$engine }.put_in(&mut session, &call, &self.config, (part, into, from)).await
+            }
+
+            async fn begin(&self, part: &Part, into: &str, deadline: Duration) -> Result<(), EngineError> {
+                let call = Call::new("make the place", deadline);
+                Dialect { kind: EngineKind::$engine }
+                    .begin(&mut admin(EngineKind::$engine, &self.config).connect(&call).await?, &call, &self.config, (part, into))
+                    .await
+            }
+
+            async fn size(&self, part: &Part, deadline: Duration) -> Result<u64, EngineError> {
+                let call = Call::new("measure it", deadline);
+                Dialect { kind: EngineKind::$engine }
+                    .size(&mut admin(EngineKind::$engine, &self.config).connect(&call).await?, &call, part)
+                    .await
+            }
+
+            async fn settle(&self, part: &Part, into: &str, is_good: bool, deadline: Duration) -> Result<(), EngineError> {
+                let call = Call::new("settle what was put in", deadline);
+                let mut session = admin(EngineKind::$engine, &self.config).connect(&call).await?;
+                Dialect { kind: EngineKind::$engine }.settle(&mut session, &call, (part, into), is_good).await
+            }
+        }
+    };
+}
+
+impl_parts!(Mysql);
+impl_parts!(Mariadb);
+
+struct Dialect {
+    kind: EngineKind,
+}
+
+impl Dialect {
+    fn tools(&self) -> (Tool, Tool, &'static str) {
+        match self.kind {
+            EngineKind::Mariadb => (Tool::MariadbDump, Tool::MariadbClient, "mariadb.sock"),
+            _ => (Tool::MysqlDump, Tool::MysqlClient, "mysql.sock"),
+        }
+    }
+
+    /// How a tool gets in, by the socket in the run directory.
+    fn secret(&self, config: &Config, name: &str) -> FileContent {
+        let socket = config.run_dir.join(self.tools().2).display().to_string();
+        let plain = if self.kind == EngineKind::Mariadb { "skip-ssl\n" } else { "" };
+        let text = option_file(config, "client", &socket) + "default-character-set=utf8mb4\n" + plain;
+        FileContent { path: config.run_dir.join(name), text }
+    }
+
+    async fn take_out(
+        &self,
+        sql: &mut Session,
+        call: &Call,
+        config: &Config,
+        (part, into, to): (&Part, &str, &Path),
+    ) -> Result<Job, EngineError> {
+        let there = match &part.table {
+            Some(_) => format!(
+                "SELECT TABLE_NAME AS name FROM information_schema.TABLES WHERE TABLE_SCHEMA = {}",
+                literal(&part.database)
+            ),
+            None => "SELECT SCHEMA_NAME AS name FROM information_schema.SCHEMATA".to_owned(),
+        };
+        let there: Vec<String> = sql.rows(call, &there).await?.iter().map(|row| row.text("name").to_owned()).collect();
+        if !there.contains(part.table.as_ref().unwrap_or(&part.database)) {
+            return Err(missing(call.doing, part, &there));
+        }
+        let secret = self.secret(config, "part-out.cnf");
+        let mut args = vec![format!("--defaults-file={}", secret.path.display())];
+        args.extend(
+            ["--single-transaction", "--quick", "--hex-blob", "--no-tablespaces", "--skip-add-locks", "--routines"]
+                .map(str::to_owned),
+        );
+        if self.kind == EngineKind::Mysql {
+            args.push("--set-gtid-purged=OFF".to_owned());
+        }
+        if part.table.is_some() {
+            // Somebody may have made one meanwhile.
+            args.push("--skip-add-drop-table".to_owned());
+        }
+        match &part.table {
+            // All of it where it was: with its events.
+            None if into == part.database => args.push("--events".to_owned()),
+            None => {}
+            Some(_) if into == part.database => args.retain(|arg| arg != "--routines"),
+            Some(table) => {
+                args.retain(|arg| arg != "--routines");
+                args.push("--skip-triggers".to_owned());
+                self.unbind(sql, call, &part.database, table).await?;
+            }
+        }
+        args.push(part.database.clone());
+        args.extend(part.table.clone());
+        Ok(job(self.tools().0, args, Vec::new(), secret, (None, Some(to))))
+    }
+
+    /// Without its foreign keys: in another database they lead nowhere.
+    async fn unbind(&self, sql: &mut Session, call: &Call, database: &str, table: &str) -> Result<(), EngineError> {
+        let keys = format!(
+            "SELECT CONSTRAINT_NAME AS name FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = {} AND TABLE_NAME = {}",
+            literal(database),
+            literal(table)
+        );
+        let keys: Vec<String> =
+            sql.rows(call, &keys).await?.iter().map(|row| format!("DROP FOREIGN KEY {}", identifier(row.text("name")))).collect();
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let name = format!("{}.{}", identifier(database), identifier(table));
+        Ok(sql.run(call, &format!("SET GLOBAL read_only = OFF; ALTER TABLE {name} {}", keys.join(", "))).await?)
+    }
+
+    async fn put_in(
+        &self,
+        sql: &mut Session,
+        call: &Call,
+        config: &Config,
+        (part, into, from): (&Part, &str, &Path),
+    ) -> Result<Job, EngineError> {
+        let (name, is_home) = (literal(into), into == part.database);
+        let there =
+            sql.row(call, &format!("SELECT 1 AS there FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = {name}")).await?;
+        match &part.table {
+            Some(table) if is_home => {
+                let found = format!(
+                    "SELECT 1 AS there FROM information_schema.TABLES WHERE TABLE_SCHEMA = {name} AND TABLE_NAME = {}",
+                    literal(table)
+                );
+                if sql.row(call, &found).await?.is_some() {
+                    return Err(taken(call.doing, &format!("a table {part}")));
+                }
+            }
+            _ if there.is_some() => return Err(taken(call.doing, &format!("a database {into}"))),
+            _ => {}
+        }
+        let mut secret = self.secret(config, "part-in.cnf");
+        if self.kind == EngineKind::Mariadb {
+            secret.text = secret.text.replacen("user=regent\n", &format!("user={READER}\n"), 1);
+        }
+        let args =
+            vec![format!("--defaults-file={}", secret.path.display()), "--binary-mode".to_owned(), format!("--database={into}")];
+        Ok(job(self.tools().1, args, Vec::new(), secret, (Some(from), None)))
+    }
+
+    async fn begin(
+        &self,
+        sql: &mut Session,
+        call: &Call,
+        config: &Config,
+        (part, into): (&Part, &str),
+    ) -> Result<(), EngineError> {
+        self.see_writable(sql, call).await?;
+        // One that somebody has made meanwhile is not ours.
+        let verb =
+            if part.table.is_some() && into == part.database { "CREATE DATABASE IF NOT EXISTS" } else { "CREATE DATABASE" };
+        sql.run(call, &format!("{verb} {}", identifier(into))).await?;
+        if self.kind == EngineKind::Mariadb {
+            let (password, place) = (literal(config.admin_password.reveal()), identifier(&into.replace('_', "\\_")));
+            let account = format!(
+                "CREATE OR REPLACE USER {READER}@localhost IDENTIFIED BY {password}; GRANT ALL ON {place}.* TO {READER}@localhost; \
+                 GRANT SET USER ON *.* TO {READER}@localhost"
+            );
+            sql.run(call, &account).await?;
+        }
+        Ok(())
+    }
+
+    /// The agent's account could write to a primary that was replaced: what it writes there would part that from the next one.
+    async fn see_writable(&self, sql: &mut Session, call: &Call) -> Result<(), EngineError> {
+        if !sql.is_writable(call).await? {
+            return Err(call.error(Fault::ReadOnly, "this server is not the primary any more"));
+        }
+        Ok(())
+    }
+
+    async fn size(&self, sql: &mut Session, call: &Call, part: &Part) -> Result<u64, EngineError> {
+        let table = part.table.as_ref().map_or(String::new(), |table| format!(" AND TABLE_NAME = {}", literal(table)));
+        let size = format!(
+            "SELECT CAST(COALESCE(SUM(DATA_LENGTH + INDEX_LENGTH), 0) AS UNSIGNED) AS size FROM information_schema.TABLES \
+             WHERE TABLE_SCHEMA = {}{table}",
+            literal(&part.database)
+        );
+        Ok(sql.row(call, &size).await?.and_then(|row| row.number("size")).unwrap_or(0))
+    }
+
+    async fn settle(
+        &self,
+        sql: &mut Session,
+        call: &Call,
+        (part, into): (&Part, &str),
+        is_good: bool,
+    ) -> Result<(), EngineError> {
+        self.see_writable(sql, call).await?;
+        let is_home = into == part.database;
+        if self.kind == EngineKind::Mariadb {
+            sql.run(call, &format!("DROP USER IF EXISTS {READER}@localhost")).await?;
+        }
+        match (&part.table, is_good) {
+            (_, true) if is_home => Ok(()),
+            (_, true) => self.let_people_in(sql, call, &part.database, into).await,
+            (Some(table), false) if is_home => {
+                Ok(sql.run(call, &format!("DROP TABLE IF EXISTS {}.{}", identifier(into), identifier(table))).await?)
+            }
+            (_, false) => Ok(sql.run(call, &format!("DROP DATABASE IF EXISTS {}", identifier(into))).await?),
+        }
+    }
+
+    /// Whoever has rights on the whole original has them on the copy.
+    async fn let_people_in(&self, sql: &mut Session, call: &Call, from: &str, to: &str) -> Result<(), EngineError> {
+        // As the server writes names in which `_` stands for itself.
+        let escaped = from.replace('_', "\\_");
+        let rights = format!(
+            "SELECT GRANTEE AS who, GROUP_CONCAT(PRIVILEGE_TYPE SEPARATOR ', ') AS what FROM information_schema.SCHEMA_PRIVILEGES \
+             WHERE TABLE_SCHEMA IN ({}, {}) GROUP BY GRANTEE",
+            literal(from),
+            literal(&escaped)
+        );
+        let place = identifier(&to.replace('_', "\\_"));
+        for row in sql.rows(call, &rights).await? {
+            let Some(who) = account(row.text("who")) else { continue };
+            sql.run(call, &format!("GRANT {} ON {place}.* TO {who}", row.text("what"))).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,25 @@
+//! A program written against release `2485ba03`.
+
+use regent_engine::{Engine, Host as _, Part};
+use regent_supervisor::protocol::{Ask, Done};
+
+use super::TestHost;
+use super::wait::LONG;
+
+/// Copies `table` into the database or schema `copied`. `between` runs after the dump.
+#[expect(deprecated)]
+pub(crate) async fn copy_table(engine: &dyn Engine, host: &TestHost, table: &str, between: impl Future) {
+    let (parts, part) = (engine.parts(), Part::read(engine.kind(), table).expect("a name"));
+    let file = host.run_dir().join("part.sql");
+    let run = async |job| {
+        let done = host.ask(Ask::Run(job), LONG).await.expect("the tool runs");
+        assert!(matches!(done, Done::JobDone { code: 0, .. }), "{done:?}");
+    };
+    assert!(parts.size(&part, LONG).await.expect("size") > 0);
+    run(parts.take_out(&part, "copied", &file, LONG).await.expect("the dump")).await;
+    between.await;
+    let load = parts.put_in(&part, "copied", &file, LONG).await.expect("the load");
+    parts.begin(&part, "copied", LONG).await.expect("begin");
+    run(load).await;
+    parts.settle(&part, "copied", true, LONG).await.expect("settle");
+}
