@@ -84,7 +84,7 @@ sessions: build ## memory of agents of ENGINE with many sessions, members and sw
 upgrade: build ## start a cluster of ENGINE with the programs of the commit FROM, or with servers of the version SERVERS, and upgrade it while clients write
 	@$(CHAOS) upgrade $(if $(SERVERS),--from-server $(SERVERS),--from $(FROM)) --engine $(ENGINE) --profile slow $(ARGS)
 
-units: build ## agent/systemd on three machines with a systemd of their own, set up as docs/units.md says (root)
+units: build ## agent/systemd on three machines with a systemd of their own, set up as docs/security/systemd.md says (root)
 	@chaos/units.sh --programs target/release $(ARGS)
 
 restore-demo: build ## drop a table of a cluster of ENGINE under load, and bring the cluster back to the instant before

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The units of agent/systemd on three machines with a systemd of their own, set up by the commands of docs/units.md: an old server is adopted
+# The units of agent/systemd on three machines with a systemd of their own, set up by the commands of docs/security/systemd.md: an old server is adopted
 # out of its unit, with somebody whose password a directory has (LDAP); writes, a backup, an agent that is killed, a machine that is lost, a stop.
 #
 #   chaos/units.sh [--programs DIRECTORY]      `regent` and `regentctl` (target/debug)
@@ -130,7 +130,7 @@ settle() {
   } >"$etc/regent.yaml"
 }
 
-# The commands of docs/units.md.
+# The commands of docs/security/systemd.md.
 set_up() {
   local machine=$1
   # The editor's part is done here: nobody types.
@@ -139,11 +139,11 @@ set_up() {
   printf '[Service]\nEnvironment=SERVER_USER=postgres SERVER=/usr/lib/postgresql/17/bin/postgres\n' >"$units/regent-supervisor.service.d/override.conf"
   printf '[Service]\nUser=postgres\n' >"$units/regent-archive.service.d/override.conf"
   for title in 'Set up' 'With backups'; do
-    commands=$(awk -v title="## $title" '$0 == title { on = 1 } on && /^```$/ { exit } code { print } on && /^```sh$/ { code = 1 }' "$repo/docs/units.md" | sed '/systemctl edit/d')
-    [ -n "$commands" ] || fail "docs/units.md has no commands under \"$title\""
+    commands=$(awk -v title="## $title" '$0 == title { on = 1 } on && /^```$/ { exit } code { print } on && /^```sh$/ { code = 1 }' "$repo/docs/security/systemd.md" | sed '/systemctl edit/d')
+    [ -n "$commands" ] || fail "docs/security/systemd.md has no commands under \"$title\""
     # What the page says of further files that the settings name.
     [ "$title" = 'Set up' ] || on "$machine" chgrp regent-archive /etc/regent/server-settings.yaml
-    on "$machine" timeout 60 sh -ec "cd /root/regent; $commands" >&2 || fail "a command of docs/units.md, on m$machine"
+    on "$machine" timeout 60 sh -ec "cd /root/regent; $commands" >&2 || fail "a command of docs/security/systemd.md, on m$machine"
   done
 }
 

@@ -108,7 +108,7 @@ fn keep_home(state_dir: &Path, namespace: &str) -> anyhow::Result<()> {
     match std::fs::read_to_string(&path) {
         Ok(home) if home == namespace => Ok(()),
         Ok(home) => anyhow::bail!(
-            "this volume is a copy of one in namespace '{home}', and its member would take part in the cluster there: delete the volumes, and Secret and ConfigMap '…-regent', then load a dump (docs/kubernetes.md, 'Backup and restore')"
+            "this volume is a copy of one in namespace '{home}', and its member would take part in the cluster there: delete the volumes, and Secret and ConfigMap '…-regent', then load a dump (docs/kubernetes/statefulsets.md, 'Backup and restore')"
         ),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             write_private(&path, namespace).map(drop).with_context(|| format!("cannot write {}", path.display()))

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The keys of a cluster that runs in pods are changed by the commands of docs/keys.md, on a real Kubernetes that this starts and ends (root
+# The keys of a cluster that runs in pods are changed by the commands of docs/security/rotation.md, on a real Kubernetes that this starts and ends (root
 # only; ten minutes, most of it for the kubelets to bring the Secret):
 #
 #   three members ─► new passwords: the old one is good no more ─► a new CA, in two steps ─► the same primary serves

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The token of a cluster is changed as docs/keys.md says: its Secret goes through the controller, and back to the API server.
+# The token of a cluster is changed as docs/security/rotation.md says: its Secret goes through the controller, and back to the API server.
 #
 #   chaos/kube/token.sh CONTROLLER       with REGENT_TEST_KUBECONFIG; CONTROLLER is the program
 set -euo pipefail

@@ -1,9 +1,9 @@
-//! The recipes in `docs/applications.md` are the code that `regent-chaos apps` runs.
+//! The recipes in `docs/connect/connection-pooling.md` are the code that `regent-chaos apps` runs.
 
 use std::fs;
 use std::path::Path;
 
-const PAGE: &str = include_str!("../../docs/applications.md");
+const PAGE: &str = include_str!("../../docs/connect/connection-pooling.md");
 
 /// Each code block other than a shell command, with the file in `chaos/apps` that the text before it links last.
 fn recipes(page: &str) -> Vec<(&str, &str)> {

@@ -11,8 +11,10 @@ fn root() -> PathBuf {
 
 /// Pages for people, by their path below the root.
 fn pages(root: &Path) -> BTreeMap<PathBuf, String> {
-    let folders = ["", "docs", "charts/regent", "charts/regent-database"];
-    let files = folders.iter().flat_map(|folder| fs::read_dir(root.join(folder)).expect("a folder with pages"));
+    let sections = fs::read_dir(root.join("docs")).expect("the manual").flatten().map(|entry| entry.path());
+    let others = ["", "docs", "charts/regent", "charts/regent-database"].map(|folder| root.join(folder));
+    let folders = sections.filter(|path| path.is_dir()).chain(others);
+    let files = folders.flat_map(|folder| fs::read_dir(folder).expect("a folder with pages"));
     let pages = files.flatten().map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|end| end == "md"));
     pages.map(|path| (path.clone(), fs::read_to_string(path).expect("a page"))).collect()
 }

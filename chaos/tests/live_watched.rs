@@ -91,7 +91,7 @@ fn value(metrics: &str, name: &str) -> Option<f64> {
 
 /// Each member's figures are well made, documented, and say what they are for.
 async fn figures(cluster: &Cluster, primary: MemberId) -> Result<()> {
-    let page = include_str!("../../docs/metrics.md");
+    let page = include_str!("../../docs/reference/metrics.md");
     let lag = if cluster.engine() == EngineKind::Postgres { "bytes" } else { "transactions" };
     for id in cluster.databases().map(|member| member.id) {
         let (status, body) = cluster.get(id, "/metrics").await?;
@@ -101,7 +101,7 @@ async fn figures(cluster: &Cluster, primary: MemberId) -> Result<()> {
         ensure!(clean && said.trim().is_empty(), "promtool check metrics of {id}:\n{said}");
         let names = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_whitespace().next());
         let missing: Vec<_> = names.filter(|name| !page.contains(&format!("`{name}`"))).collect();
-        ensure!(missing.is_empty(), "docs/metrics.md lacks {missing:?}");
+        ensure!(missing.is_empty(), "docs/reference/metrics.md lacks {missing:?}");
         let serves = id == primary;
         let attached = value(&text, "regent_sync_attached");
         ensure!(attached == serves.then_some(2.0), "{id}: {attached:?} replicas are attached");

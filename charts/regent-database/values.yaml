@@ -18,14 +18,14 @@ replicas: 3
 application:
   user: app
   database: app
-# -- Cluster settings at the first start, as in docs/settings.md: { durability: strict }. Later: `regentctl config set`.
+# -- Cluster settings at the first start, as in docs/reference/configuration.md: { durability: strict }. Later: `regentctl config set`.
 settings: {}
 
-# -- Settings of the server itself, name: text: { max_connections: "300" }. Those that Regent owns are refused (docs/settings.md).
+# -- Settings of the server itself, name: text: { max_connections: "300" }. Those that Regent owns are refused (docs/reference/configuration.md).
 serverSettings: {}
 
 repoint:
-  # -- How clients are led to the primary: endpointSlice, serviceSelector or podLabel (docs/kubernetes.md).
+  # -- How clients are led to the primary: endpointSlice, serviceSelector or podLabel (docs/kubernetes/statefulsets.md).
   mode: endpointSlice
   # -- endpointSlice only: the primary's `database` port or its `router` port. Empty: what the controller was given.
   endpoint: ""
@@ -41,7 +41,7 @@ storage:
 persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }
 
 backup:
-  # -- Where log and copies go: s3://bucket/path, gs://…, az://…; file:///backups with `volume`. Empty: there are no backups (docs/backups-kubernetes.md).
+  # -- Where log and copies go: s3://bucket/path, gs://…, az://…; file:///backups with `volume`. Empty: there are no backups (docs/backup/backups.md).
   store: ""
   # -- Secret with the store's options: aws_access_key_id and so on.
   secret: ""
@@ -61,7 +61,7 @@ backup:
   volume: {}
   # -- A volume of each pod's own on which copies are made, if not beside the data: { ephemeral: { volumeClaimTemplate: { spec: … } } }.
   scratch: {}
-# -- A new cluster begins with this backup: s3://bucket/path/NAMESPACE/CLUSTER, with ?at=2026-11-21T10:00:00Z for an instant (docs/restore-kubernetes.md).
+# -- A new cluster begins with this backup: s3://bucket/path/NAMESPACE/CLUSTER, with ?at=2026-11-21T10:00:00Z for an instant (docs/backup/pitr.md).
 from:
   url: ""
   # -- If not those of `backup`.

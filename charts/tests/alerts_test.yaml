@@ -650,7 +650,7 @@ tests:
             exp_annotations:
               summary: "shop/c: c-1 is 1m 30s behind"
               description: A failover to it would take this long to apply what it has received.
-              runbook: docs/kubernetes.md#alerts
+              runbook: docs/operate/monitoring.md#alerts
   - name: RegentBackupBehind, when the log is stored no more for seven minutes
     interval: 15s
     input_series:

@@ -100,7 +100,7 @@ mod tests {
         metrics.policies.with_label_values(&["any"]).set(1);
         let families = metrics.registry.gather();
         let there: BTreeSet<&str> = families.iter().map(|family| family.name()).collect();
-        assert_eq!(named(include_str!("../../docs/metrics.md")), there);
+        assert_eq!(named(include_str!("../../docs/reference/metrics.md")), there);
         for used in
             [include_str!("../../charts/regent/files/dashboard.json"), include_str!("../../charts/regent/files/alerts.yaml")]
         {

@@ -208,21 +208,21 @@ async fn what_a_panel_shows_is_what_the_agents_say() {
 
 #[test]
 fn every_figure_that_the_dashboard_and_the_alerts_name_is_documented() {
-    let page = include_str!("../../../docs/metrics.md");
+    let page = include_str!("../../../docs/reference/metrics.md");
     let texts =
         [include_str!("../../../charts/regent/files/dashboard.json"), include_str!("../../../charts/regent/files/alerts.yaml")];
     let words = texts.iter().flat_map(|text| text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_'));
     let names = words.filter(|word| word.starts_with("regent_") || word.starts_with("process_"));
     let missing: std::collections::BTreeSet<&str> =
         names.map(|name| name.trim_end_matches("_bucket")).filter(|name| !page.contains(&format!("`{name}`"))).collect();
-    assert!(missing.is_empty(), "docs/metrics.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/reference/metrics.md lacks {missing:?}");
 }
 
 #[test]
 fn every_alert_has_its_line_in_the_documentation() {
-    let page = include_str!("../../../docs/kubernetes.md");
+    let page = include_str!("../../../docs/kubernetes/statefulsets.md");
     let alerts =
         include_str!("../../../charts/regent/files/alerts.yaml").lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     let missing: Vec<&str> = alerts.filter(|name| !page.contains(&format!("| `{name}` |"))).collect();
-    assert!(missing.is_empty(), "docs/kubernetes.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/kubernetes/statefulsets.md lacks {missing:?}");
 }

@@ -110,11 +110,11 @@ async fn promtool_finds_nothing_to_criticise_and_the_documentation_lists_every_f
     assert_eq!(answer.status, 200);
     let (clean, said) = filter("promtool", "prometheus", &["check", "metrics"], &answer.body);
     assert!(clean && said.trim().is_empty(), "promtool check metrics:\n{said}");
-    let page = include_str!("../../../docs/metrics.md");
+    let page = include_str!("../../../docs/reference/metrics.md");
     let names = answer.body.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_whitespace().next());
     assert!(answer.body.contains("\nregent_router_connections{"), "the router's figures are missing");
     let missing: Vec<_> = names.filter(|name| !page.contains(&format!("`{name}`"))).collect();
-    assert!(missing.is_empty(), "docs/metrics.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/reference/metrics.md lacks {missing:?}");
     for (name, label, value) in [
         ("regent_primary", "", "1"),
         ("regent_role", "role=\"primary\"", "1"),

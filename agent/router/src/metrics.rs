@@ -2,7 +2,7 @@
 
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 
-/// Figures of the router; see `docs/metrics.md`.
+/// Figures of the router; see `docs/reference/metrics.md`.
 #[derive(Clone, Debug)]
 pub struct RouterMetrics {
     open: IntGaugeVec,

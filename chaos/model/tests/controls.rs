@@ -1,5 +1,5 @@
 //! Each safeguard that is switched off is missed: a shortest counter-example, of the named predicate. One that is not found
-//! means that the model is blind. The numbers are those of the counter-examples in docs/testing-protocol.md.
+//! means that the model is blind. The numbers are those of the counter-examples in docs/development/simulation.md.
 
 use regent_model::{Limits, Safeguard, Safeguards, check};
 

@@ -4072,7 +4072,7 @@ metadata:
     helm.sh/chart: regent-0.1.0
 spec:
   # What a person should hear about. Series come from agents (labels namespace, pod, cluster, member) and controllers.
-  # Each alert has a line in docs/kubernetes.md#alerts. Intervals suit a scrape every 10 to 30 seconds.
+  # Each alert has a line in docs/operate/monitoring.md#alerts. Intervals suit a scrape every 10 to 30 seconds.
   groups:
     - name: regent-cluster
       rules:
@@ -4083,7 +4083,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: nobody can write"
             description: No member is writable under a lease. `regentctl list` says why nobody is appointed.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentClusterSilent
           expr: >-
             count by (namespace, cluster) (last_over_time(regent_build_info[1h]))
@@ -4093,7 +4093,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: no agent is heard any more"
             description: All agents of the cluster were scraped within the last hour, and none is now.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentTwoWritable
           expr: sum by (namespace, cluster) (regent_writable) > 1
           for: 45s
@@ -4101,7 +4101,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: two servers say that they are writable"
             description: For longer than two scrapes can disagree. Somebody has promoted a server by hand, or switched read_only off.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentDegraded
           expr: max by (namespace, cluster) (regent_sync_mode{mode="degraded"}) == 1
           for: 5m
@@ -4109,7 +4109,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: writes are on one server only"
             description: The primary acknowledges without a second copy, and only it may be primary until a replica is back.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentNotRedundant
           expr: >-
             min by (namespace, cluster) (regent_sync_attached) < min by (namespace, cluster) (regent_sync_required_acks)
@@ -4118,7 +4118,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: fewer replicas receive than a commit waits for"
             description: Commits wait (strict), or the cluster is about to degrade (sync).
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentNoCandidate
           expr: sum by (namespace, cluster) (regent_candidate) < 2 and count by (namespace, cluster) (regent_candidate) > 1
           for: 5m
@@ -4126,7 +4126,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: no failover is possible"
             description: Nobody but the primary may be appointed. `regentctl list` names the reason beside each member.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentPaused
           expr: max by (namespace, cluster) (regent_paused) == 1
           for: 1h
@@ -4134,7 +4134,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: automatic failover has been off for an hour"
             description: End it with `regentctl resume`.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentMixedVersions
           expr: count by (namespace, cluster) (count by (namespace, cluster, version) (regent_build_info)) > 1
           for: 1h
@@ -4142,7 +4142,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: agents of different versions for an hour"
             description: An upgrade has stopped half-way.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
     - name: regent-member
       rules:
         - alert: RegentAgentMissing
@@ -4154,7 +4154,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the agent of {{ $labels.member }} is not heard any more"
             description: It was scraped within the last hour, and is not now. A member that was removed on purpose is silent after an hour.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentDatabaseDown
           expr: regent_db_up == 0 unless on (namespace, cluster, member) regent_role{role="witness"} == 1
           for: 1m
@@ -4162,7 +4162,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the server of {{ $labels.member }} does not answer"
             description: The server's own output is in the log of the database container.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentReplicaBroken
           expr: max by (namespace, cluster, member) (regent_role{role=~"detached|frozen"}) == 1
           for: 2m
@@ -4170,7 +4170,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} follows nobody"
             description: The reason is beside it in `regentctl list`.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentDataDiffer
           expr: max by (namespace, cluster, member) (regent_verify_differences) > 0
           for: 1m
@@ -4178,7 +4178,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} holds other data than the primary"
             description: "`regentctl verify` names the tables, and says what is done or what stands against it."
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentReplicationLag
           expr: regent_replication_lag_seconds > 30
           for: 2m
@@ -4186,7 +4186,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} is {{ $value | humanizeDuration }} behind"
             description: A failover to it would take this long to apply what it has received.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentFailoverWouldBeSlow
           expr: min by (namespace, cluster) (regent_estimated_failover_seconds) > 5
           for: 1m
@@ -4194,7 +4194,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: a failover would take {{ $value | humanizeDuration }}"
             description: Every replica that could be promoted has a backlog to apply first.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentReportOld
           expr: regent_report_age_seconds > 10
           for: 1m
@@ -4202,7 +4202,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} has not reported to the leader for {{ $value | humanizeDuration }}"
             description: Its agent reaches no leader, or the peer port is blocked.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentProbesFail
           expr: sum by (namespace, cluster, member) (rate(regent_probe_failures_total[5m])) > 0.1
           for: 2m
@@ -4210,7 +4210,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: health probes of {{ $labels.member }} keep failing"
             description: Failures in a row for the health budget end the server's epoch.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentCondition
           expr: max by (namespace, cluster, member, what) (regent_errors) == 1
           for: 1m
@@ -4218,14 +4218,14 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} needs a human: {{ $labels.what }}"
             description: A condition that lasts and does not heal by itself.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentRejoinFails
           expr: sum by (namespace, cluster, member) (increase(regent_rejoin_total{result="failed"}[15m])) > 1
           labels: { severity: warning }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} does not come back"
             description: Following or copying failed more than once in 15 minutes; the agent's log says why.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentCopyStuck
           expr: changes(regent_rejoin_progress_ratio[10m]) == 0 and count_over_time(regent_rejoin_progress_ratio[10m]) > 15
           for: 5m
@@ -4233,7 +4233,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the copy to {{ $labels.member }} makes no progress"
             description: Network, space, or the donor's log.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
     - name: regent-lease
       rules:
         - alert: RegentLeaseRenewalsLate
@@ -4244,21 +4244,21 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: lease renewals take {{ $value | humanizeDuration }}"
             description: Network or processors are overloaded; a renewal that comes too late fences the primary.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentLeaseRenewalsFail
           expr: sum by (namespace, cluster, member, reason) (increase(regent_renew_failures_total[5m])) > 3
           labels: { severity: warning }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: lease renewals of {{ $labels.member }} fail ({{ $labels.reason }})"
             description: Without a renewal the primary is stopped when its lease ends.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentFenceFailed
           expr: sum by (namespace, cluster, member, method) (increase(regent_fence_total{result="failed"}[5m])) > 0
           labels: { severity: critical }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: fencing {{ $labels.member }} by {{ $labels.method }} failed"
             description: The next harder method follows by itself. If "kill" failed, the machine must be restarted.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
     - name: regent-change
       rules:
         - alert: RegentFailover
@@ -4267,14 +4267,14 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: a failover took place"
             description: "`regentctl history` says why, and how long it took."
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentFailoversTooOften
           expr: sum by (namespace, cluster) (increase(regent_failovers_total[30m])) > 2.5
           labels: { severity: critical }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: three failovers or more in 30 minutes"
             description: The cause remains, whoever serves. `regentctl history` has the reasons; `failover.min_interval_ms` slows it down.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentFailoverSlow
           expr: >-
             regent_last_failover_duration_seconds > 5 and on (namespace, cluster, member)
@@ -4283,7 +4283,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the failover to {{ $labels.member }} took {{ $value | humanizeDuration }}"
             description: The phases are in `regentctl history`.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentDataLost
           expr: >-
             (regent_last_failover_lost_bytes > 0 or regent_last_failover_lost_transactions > 0) and on (namespace, cluster, member)
@@ -4292,14 +4292,14 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the failover to {{ $labels.member }} may have lost {{ $value }} (bytes or transactions)"
             description: An upper bound. Only `async`, or a failover that was told to accept loss, can do this.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentSwitchoverFailed
           expr: sum by (namespace, cluster) (increase(regent_switchovers_total{result="failed"}[10m])) > 0
           labels: { severity: warning }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: a switchover was rolled back"
             description: The old primary serves again. `regentctl history` names the step.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
     - name: regent-raft
       rules:
         - alert: RegentNoLeader
@@ -4309,7 +4309,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: no majority of the agents is connected"
             description: The primary stops when its lease ends, and nobody is promoted.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentAgentIsolated
           expr: regent_raft_has_leader < 1 unless on (namespace, cluster) max by (namespace, cluster) (regent_raft_has_leader) < 1
           for: 1m
@@ -4317,14 +4317,14 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the agent of {{ $labels.member }} knows no leader, others do"
             description: Its peer port (7001) is not reached, or its certificate is refused.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentElectionsTooOften
           expr: max by (namespace, cluster) (increase(regent_raft_leader_changes_total[10m])) > 3
           labels: { severity: warning }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the Raft leader keeps changing"
             description: Overloaded processors, a slow disk under the Raft log, or a bad network.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentRaftDiskSlow
           expr: >-
             histogram_quantile(0.99, sum by (namespace, cluster, member, le) (rate(regent_raft_fsync_duration_seconds_bucket[5m]))) > 0.1
@@ -4333,7 +4333,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the Raft log of {{ $labels.member }} syncs in {{ $value | humanizeDuration }}"
             description: Give the agent a volume of its own.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
     - name: regent-routing
       rules:
         - alert: RegentRouterRefuses
@@ -4343,7 +4343,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the router of {{ $labels.member }} refuses connections ({{ $labels.reason }})"
             description: no_quorum means its agent hears no majority; hold_over that nobody became writable in time; silent and no_turn that clients do not say who they are.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentServiceAstray
           expr: min by (namespace, cluster, member) (regent_published) == 0
           for: 30s
@@ -4351,21 +4351,21 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the Service does not lead to the primary {{ $labels.member }}"
             description: The primary is writable and could not write its EndpointSlice. Routers lead to it all the same.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentPublishRefused
           expr: sum by (namespace, cluster, member, reason) (increase(regent_publish_errors_total{reason=~"denied|unusable"}[10m])) > 0
           labels: { severity: critical }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} may not repoint the Service ({{ $labels.reason }})"
             description: Its rights, the admission policy, or somebody else's object in the place of ours.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentPublishFails
           expr: sum by (namespace, cluster, member) (increase(regent_publish_errors_total{reason=~"timeout|error"}[10m])) > 5
           labels: { severity: warning }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} reaches the API server badly"
             description: Failovers go on; the Service follows when the API server answers again.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentCertificateExpires
           expr: regent_certificate_expiry_timestamp_seconds - time() < 30 * 86400
           for: 10m
@@ -4373,7 +4373,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the certificate of {{ $labels.member }}, or its CA, ends in {{ $value | humanizeDuration }}"
             description: Afterwards no other member hears it. `regentctl certs rotate` makes new ones while everything runs.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
     - name: regent-backups
       rules:
         - alert: RegentBackupBehind
@@ -4383,7 +4383,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: what was written in the last {{ $value | humanizeDuration }} is in no backup"
             description: If all members are lost now, so is this. regentctl backup status says why.
-            runbook: docs/backups.md#what-to-watch
+            runbook: docs/backup/backups.md#what-to-watch
         - alert: RegentBackupMissing
           expr: >-
             count by (namespace, cluster) (last_over_time(regent_backup_restorable_timestamp_seconds[6h]))
@@ -4393,7 +4393,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: nobody stores the log any more"
             description: No archive process runs beside the primary, or there is no primary.
-            runbook: docs/backups.md#what-to-watch
+            runbook: docs/backup/backups.md#what-to-watch
         - alert: RegentBackupOld
           expr: max by (namespace, cluster) (time() - regent_backup_base_timestamp_seconds) > 26 * 3600
           for: 10m
@@ -4401,7 +4401,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the newest base is {{ $value | humanizeDuration }} old"
             description: A restore takes longer with each day of log behind it. regentctl backup status says why the last one failed.
-            runbook: docs/backups.md#what-to-watch
+            runbook: docs/backup/backups.md#what-to-watch
         - alert: RegentBackupUntried
           expr: >-
             max by (namespace, cluster) (regent_backup_base_timestamp_seconds)
@@ -4411,7 +4411,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the newest base could not be tried out"
             description: It was read whole before it was stored, but did not become a primary that takes writes. regentctl backup status names it.
-            runbook: docs/backups.md#what-to-watch
+            runbook: docs/backup/backups.md#what-to-watch
         - alert: RegentRestoreDrillFailed
           expr: max by (namespace, cluster) (regent_backup_drill_failed) > 0
           for: 10m
@@ -4419,7 +4419,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the last restore or restore drill failed"
             description: The backups may not be restorable. regentctl backup status gives the cause.
-            runbook: docs/backups.md#restore-drills
+            runbook: docs/backup/backups.md#restore-drills
         - alert: RegentBackupGap
           expr: max by (namespace, cluster) (regent_backup_gaps) > 0
           for: 10m
@@ -4427,7 +4427,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: there are instants of the last days to which nothing can be restored"
             description: Log was lost before it was stored. regentctl backup list shows from when to when.
-            runbook: docs/backups.md#what-to-watch
+            runbook: docs/backup/backups.md#what-to-watch
         - alert: RegentBackupsMissed
           expr: min by (namespace, cluster) (regent_backup_made_ratio) < 0.99
           for: 10m
@@ -4435,7 +4435,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $value | humanizePercentage }} of the planned bases were made"
             description: The log of regent archive on the replicas says why the others failed.
-            runbook: docs/backups.md#what-to-watch
+            runbook: docs/backup/backups.md#what-to-watch
     - name: regent-servers
       rules:
         - alert: RegentConnectionsNearLimit
@@ -4445,7 +4445,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} has {{ $value | humanizePercentage }} of its connections"
             description: Beyond the limit clients are refused. Raise max_connections, or give applications smaller pools.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentVolumeFilling
           expr: 1 - regent_volume_free_bytes / regent_volume_size_bytes > 0.8
           for: 5m
@@ -4453,7 +4453,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the volume of {{ $labels.member }} is {{ $value | humanizePercentage }} full"
             description: A server without room takes no writes. Make the volume larger, or remove data.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentOldTransaction
           expr: regent_db_oldest_transaction_seconds > 3600
           for: 5m
@@ -4461,7 +4461,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: a transaction at {{ $labels.member }} is open since {{ $value | humanizeDuration }}"
             description: Old versions of rows are kept for it, and tables grow. End it, or have its application commit.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentTransactionIdsRunOut
           expr: regent_db_transaction_id_age > 1e9
           for: 10m
@@ -4469,7 +4469,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: half of PostgreSQL's transaction ids are used up"
             description: At 2.1 billion nothing is written any more. VACUUM FREEZE; look for old transactions, prepared ones and slots that hold it back.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentStatementLong
           expr: regent_db_longest_statement_seconds > 5
           for: 2m
@@ -4477,7 +4477,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: a statement at {{ $labels.member }} runs for {{ $value | humanizeDuration }}"
             description: Statements of more than 5 s were seen for 2 minutes. An index may be missing, or one waits for another.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentSessionsWait
           expr: regent_db_waiting_sessions > 10
           for: 2m
@@ -4485,7 +4485,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $value }} sessions at {{ $labels.member }} wait for locks"
             description: Somebody holds a lock for long, often an idle transaction or a change of a definition.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         # Kubernetes' own figures: of the kubelets, and of kube-state-metrics.
         - alert: RegentServerBusy
           expr: >-
@@ -4497,7 +4497,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.pod }}: the server takes {{ $value | humanizePercentage }} of the processors that it can count on"
             description: On a busy node it would get no more. Look for long statements, or give it more `cpu`.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentServerMemoryFull
           expr: >-
             sum by (namespace, pod) (container_memory_working_set_bytes{container!="",container!~"regent-.*|POD"})
@@ -4508,7 +4508,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.pod }}: the server takes {{ $value | humanizePercentage }} of its memory"
             description: Beyond the limit it is killed, and another member takes over. Fewer connections, smaller caches, or more `memory`.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
     - name: regent-databases
       rules:
         - alert: RegentDatabaseUnsettled
@@ -4520,7 +4520,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.database }} is not as its Database asks for, since an hour"
             description: A change is stuck, or takes long. `kubectl get databases` says at what, and the remedy.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentDatabaseUnrecoverable
           expr: min by (namespace, database) (regent_database_condition{condition="Recoverable",reason!~"NoStore|Sleeping"}) == 0
           for: 1h
@@ -4528,7 +4528,7 @@ spec:
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.database }} cannot be brought back to this hour"
             description: Its backups fail or stand still. `kubectl get databases` says why.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
     - name: regent-controller
       rules:
         - alert: RegentControllerSilent
@@ -4539,7 +4539,7 @@ spec:
           annotations:
             summary: No controller of Regent is heard any more
             description: Databases run and fail over as before. Their new pods wait until a controller answers the webhook.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentControllerIdle
           expr: max(regent_controller_is_leader) < 1
           for: 2m
@@ -4547,14 +4547,14 @@ spec:
           annotations:
             summary: Controllers of Regent run, and none of them works
             description: None holds the Lease; the controllers' logs say why.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentControllerErrors
           expr: sum by (object) (increase(regent_controller_reconcile_errors_total[15m])) > 3
           labels: { severity: warning }
           annotations:
             summary: "The controller fails to keep objects: {{ $labels.object }}"
             description: The controller's log names the cluster and the reason.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentPolicyMissing
           expr: min by (policy) (regent_controller_policy_in_force) == 0
           for: 5m
@@ -4562,14 +4562,14 @@ spec:
           annotations:
             summary: "The admission policy {{ $labels.policy }} is not in force"
             description: An agent that was frozen could take a primary Service back. helm upgrade makes the policy anew.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentInjectionRefused
           expr: sum(increase(regent_controller_injections_total{result="refused"}[15m])) > 0
           labels: { severity: warning }
           annotations:
             summary: A pod that asks for Regent was refused
             description: An Event in the pod's namespace says what to add.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentWebhookCertificateExpires
           expr: min(regent_controller_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
           for: 10m
@@ -4577,7 +4577,7 @@ spec:
           annotations:
             summary: The webhook's certificate ends in {{ $value | humanizeDuration }}
             description: It should have been renewed long before. Afterwards no new database pod starts.
-            runbook: docs/kubernetes.md#alerts
+            runbook: docs/operate/monitoring.md#alerts
 ---
 # Source: regent/templates/monitors.yaml
 apiVersion: monitoring.coreos.com/v1

@@ -28,7 +28,7 @@ impl Reconciler {
         let pods = call(format!("list pods of cluster {}", blueprint.cluster), api.list(&params)).await?;
         if let Some(pod) = pods.items.iter().find(|pod| has_secret(pod)) {
             notes.push(Note::warning("SecretMissing", "Reconcile", format!(
-                "Secret {name} is gone, and with it the passwords of this cluster's servers: put it back from a backup or from a running pod (docs/kubernetes.md). None is made while pod {} may have a copy; if there is none any more, scale the StatefulSet to 0 and back: then the servers get new passwords",
+                "Secret {name} is gone, and with it the passwords of this cluster's servers: put it back from a backup or from a running pod (docs/kubernetes/statefulsets.md). None is made while pod {} may have a copy; if there is none any more, scale the StatefulSet to 0 and back: then the servers get new passwords",
                 pod.name_any(),
             )));
             return Ok(());

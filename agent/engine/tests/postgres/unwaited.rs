@@ -35,7 +35,7 @@ async fn a_write_of_a_session_that_did_not_wait_may_be_lost_and_the_former_prima
     assert!(told.detail.contains("our history ends at"), "{told}");
 }
 
-/// docs/limits.md says so, for as long as the server is so.
+/// docs/concepts/limitations.md says so, for as long as the server is so.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_time_out_ends_the_wait_of_a_commit_inside_a_procedure_and_of_no_other() {
     let cluster = Cluster::new("pg-procedure", 2).await;
