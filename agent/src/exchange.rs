@@ -6,10 +6,9 @@ use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
 
+use regent_sys::file::write_shared;
 use rustix::fs::OFlags;
 use serde_json::Value;
-
-use crate::record_file::{Reader, put};
 
 /// Its name there.
 pub(crate) const FOLDER: &str = "exchange";
@@ -40,7 +39,7 @@ pub(crate) fn make(home: &Path) -> io::Result<()> {
     fs::set_permissions(&part, Permissions::from_mode(0o2770))?;
     for name in SAID {
         if let Ok(word) = read(&home.join(name)) {
-            put(&part.join(name), &word, Reader::Beside)?;
+            write_shared(&part.join(name), &word)?;
         }
     }
     fs::rename(part, folder)
@@ -67,7 +66,7 @@ fn forget_wish(home: &Path, folder: &Path) -> io::Result<()> {
 pub(crate) fn bring(home: &Path, folder: &Path) {
     let (from, to) = (home.join(SAID[0]), folder.join(SAID[0]));
     let brought = match fs::symlink_metadata(&to) {
-        Err(error) if error.kind() == ErrorKind::NotFound => read(&from).and_then(|word| put(&to, &word, Reader::Beside)),
+        Err(error) if error.kind() == ErrorKind::NotFound => read(&from).and_then(|word| write_shared(&to, &word)),
         _ => Ok(()),
     };
     if let Err(error) = brought {

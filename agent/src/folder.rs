@@ -19,11 +19,11 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use anyhow::Context as _;
+use regent_sys::file::with_suffix;
 use rustix::fs::{Access, CWD, RenameFlags, access, renameat_with};
 use rustix::io::Errno;
 
 use crate::exchange;
-use crate::restore::beside;
 
 /// The user of the supervisor beside this agent, where it is another one's; the injection webhook says it.
 pub(crate) const SUPERVISOR: &str = "REGENT_SUPERVISOR_USER";
@@ -165,7 +165,7 @@ pub(crate) fn clear(folder: &Path) {
     if id.is_empty() || !id.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '-') {
         return;
     }
-    let old = beside(folder, &format!(".{id}"));
+    let old = with_suffix(folder, &format!(".{id}"));
     if let Err(error) = fs::remove_dir_all(&old)
         && error.kind() != ErrorKind::NotFound
     {

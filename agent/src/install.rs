@@ -68,19 +68,11 @@ pub(crate) fn make_folder(path: &Path, handover: Handover) -> anyhow::Result<()>
 }
 
 fn copy(source: &Path, target: &Path) -> io::Result<()> {
-    let mut partial = target.as_os_str().to_owned();
-    partial.push(".part");
-    let partial = PathBuf::from(partial);
-    // One that an earlier attempt left may belong to another user.
-    match fs::remove_file(&partial) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    fs::copy(source, &partial)?;
-    // The database's container may run as another user than this one.
-    fs::set_permissions(&partial, Permissions::from_mode(0o755))?;
-    File::open(&partial)?.sync_all()?;
-    fs::rename(&partial, target)
+    regent_sys::file::replace(target, 0o755, |file| {
+        io::copy(&mut File::open(source)?, file)?;
+        // The database's container may run as another user than this one.
+        file.set_permissions(Permissions::from_mode(0o755))
+    })
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use std::time::Duration;
 use anyhow::Context;
 use regent_kube::access::Source;
 use regent_kube::{Access, Pod, Repoint};
+use regent_sys::file::write_private;
 use tokio::time::sleep;
 
 use crate::config::Config;
@@ -111,7 +112,7 @@ fn keep_home(state_dir: &Path, namespace: &str) -> anyhow::Result<()> {
             "this volume is a copy of one in namespace '{home}', and its member would take part in the cluster there: delete the volumes, and Secret and ConfigMap '…-regent', then load a dump (docs/kubernetes/statefulsets.md, 'Backup and restore')"
         ),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            write_private(&path, namespace).map(drop).with_context(|| format!("cannot write {}", path.display()))
+            write_private(&path, namespace).with_context(|| format!("cannot write {}", path.display()))
         }
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
     }
@@ -148,23 +149,6 @@ impl Tenure {
             sleep(ASK_AGAIN).await;
         }
     }
-}
-
-/// A file that only this user reads, replaced at once.
-fn write_private(path: &Path, text: &str) -> std::io::Result<PathBuf> {
-    use std::io::Write as _;
-    use std::os::unix::fs::OpenOptionsExt as _;
-    let partial = path.with_extension("part");
-    // One that is left from before may have another mode.
-    match std::fs::remove_file(&partial) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(&partial, path)?;
-    Ok(path.to_owned())
 }
 
 #[cfg(test)]

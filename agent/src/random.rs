@@ -5,7 +5,7 @@ use std::io::Read;
 /// A random UUID.
 pub(crate) fn uuid() -> String {
     let bytes = bytes::<16>();
-    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(bytes);
     format!("{}-{}-4{}-8{}-{}", &hex[..8], &hex[8..12], &hex[13..16], &hex[17..20], &hex[20..32])
 }
 

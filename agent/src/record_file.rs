@@ -6,6 +6,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use regent_core::member::Record;
+use regent_sys::file::write_private;
 use serde::{Deserialize, Serialize};
 
 /// Version of the envelope.
@@ -25,15 +26,6 @@ pub(crate) struct RecordFile {
     path: PathBuf,
     cluster: String,
     member: u64,
-}
-
-/// Who reads a small file.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reader {
-    /// This user alone, after a power cut, too.
-    Own,
-    /// Another user's process, soon: nobody waits for the disk.
-    Beside,
 }
 
 // === impl RecordFile ===
@@ -107,44 +99,10 @@ impl RecordFile {
     /// Writes the record; durable when this returns.
     pub(crate) fn write(&self, record: &Record) -> io::Result<()> {
         let envelope = Envelope { version: VERSION, cluster: self.cluster.clone(), member: self.member, record: record.clone() };
-        replace(&self.path, &serde_json::to_vec(&envelope)?)?;
+        write_private(&self.path, &serde_json::to_vec(&envelope)?)?;
         self.set_mark();
         Ok(())
     }
-}
-
-/// Writes a small file of the agent's, whole or not at all; durable when this returns.
-pub(crate) fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
-    put(path, text, Reader::Own)
-}
-
-/// Writes a small file, whole or not at all; the agent's own is durable when this returns.
-pub(crate) fn put(path: &Path, text: &[u8], reader: Reader) -> io::Result<()> {
-    let partial = path.with_extension("json.part");
-    let mut file = fresh(&partial, reader)?;
-    file.write_all(text)?;
-    if reader == Reader::Beside {
-        return fs::rename(&partial, path);
-    }
-    file.sync_data()?;
-    fs::rename(&partial, path)?;
-    let directory = path.parent().unwrap_or_else(|| Path::new("/"));
-    File::open(directory)?.sync_all()
-}
-
-/// A new file in place of what has that name: whoever may write into the folder leads nobody to another one.
-pub(crate) fn fresh(path: &Path, reader: Reader) -> io::Result<File> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mode = if reader == Reader::Own { 0o600 } else { 0o664 };
-    let file = File::options().write(true).create_new(true).mode(mode).open(path)?;
-    if reader == Reader::Beside {
-        // This process may keep what it writes from others.
-        file.set_permissions(Permissions::from_mode(mode))?;
-    }
-    Ok(file)
 }
 
 #[cfg(test)]

@@ -320,7 +320,7 @@ impl WishArgs {
 // An upgrade of the data keeps what a member had in the same way.
 pub(crate) use aside::{Aside, see_all_stopped, see_stopped};
 pub(crate) use base::modest;
-pub(crate) use scratch::{beside, clear_leftovers};
+pub(crate) use scratch::clear_leftovers;
 
 /// This member copies the new database, and keeps what it had.
 ///

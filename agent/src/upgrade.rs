@@ -22,6 +22,7 @@ use regent_archive::Agent;
 use regent_core::member::Record;
 use regent_core::settings::Durability;
 use regent_core::{EngineKind, MemberId};
+use regent_sys::file::with_suffix;
 
 use crate::config::Config;
 use crate::private::Private;
@@ -141,7 +142,7 @@ async fn upgrade(config: &Config, me: MemberId, programs: &Programs) -> anyhow::
     println!(
         "Upgraded in {:.1} s. The old data are kept in {}.",
         begun.elapsed().as_secs_f64(),
-        crate::restore::beside(work.data(), ".before").display()
+        with_suffix(work.data(), ".before").display()
     );
     println!("1. On all members, in the settings file: supervisor.command: [{}]", programs.new.join("postgres").display());
     println!("2. On each of the others: regent upgrade --config … --follow {epoch}");

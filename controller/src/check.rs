@@ -5,11 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use http_body_util::Empty;
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper::{Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
+use hyper::Uri;
+use regent_client::{Connection, Request, StatusCode};
 use regent_controller::inject::{KNOWN, first_pod, inject as decide};
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -27,12 +24,9 @@ pub(crate) async fn url(url: &str) -> anyhow::Result<()> {
         bail!("'{url}': only http:// is asked");
     }
     let asking = async {
-        let stream = TcpStream::connect((host, uri.port_u16().unwrap_or(80))).await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
+        let connection = Connection::open((host, uri.port_u16().unwrap_or(80)), None).await?;
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
-        let request = Request::builder().uri(path).header("host", host).body(Empty::<Bytes>::new())?;
-        anyhow::Ok(sender.send_request(request).await?.status())
+        anyhow::Ok(connection.send(host, Request::get(path)).await?.status)
     };
     match timeout(LIMIT, asking).await {
         Ok(Ok(StatusCode::OK)) => Ok(()),

@@ -18,15 +18,13 @@ mod tests;
 use jiff::Timestamp;
 use regent_core::EngineKind;
 use regent_core::position::Position;
+use regent_logformat::binlog::{HEADER, Header, MAGIC};
 
 use events::{ends, list, mariadb, number, previous, tagged, untagged};
 pub(crate) use gtid::Gtid;
 use gtid::join;
 pub(crate) use statements::prepare_replay;
 
-/// How a binary log begins.
-const MAGIC: [u8; 4] = [0xfe, b'b', b'i', b'n'];
-const HEADER: usize = 19;
 /// Statements that end a transaction of MariaDB are short.
 const SHORT: usize = 1024;
 
@@ -35,7 +33,7 @@ mod kind {
     pub(super) const QUERY: u8 = 2;
     pub(super) const STOP: u8 = 3;
     pub(super) const ROTATE: u8 = 4;
-    pub(super) const FORMAT: u8 = 15;
+    pub(super) const FORMAT: u8 = regent_logformat::binlog::FORMAT;
     pub(super) const XID: u8 = 16;
     pub(super) const LOAD: u8 = 18;
     pub(super) const INCIDENT: u8 = 26;
@@ -166,7 +164,7 @@ impl Walk {
                 if left.len() < MAGIC.len() {
                     return Ok((passed, Stop::Bytes));
                 }
-                if left[..4] != MAGIC {
+                if left[..4] != *MAGIC {
                     return Err(
                         "it is no binary log, or an encrypted one: Regent archives logs that the server does not encrypt"
                             .to_owned(),
@@ -175,10 +173,9 @@ impl Walk {
                 self.rest = 4;
                 continue;
             }
-            if left.len() < HEADER {
+            let Some(Header { kind, length: size, .. }) = left.first_chunk().map(Header::parse) else {
                 return Ok((passed, Stop::Bytes));
-            }
-            let (kind, size) = (left[4], number(left, 9, 4).unwrap_or(0));
+            };
             let length = usize::try_from(size).unwrap_or(usize::MAX);
             if length < HEADER {
                 return Err(format!("it is damaged at offset {}", self.offset));

@@ -73,7 +73,7 @@ pub fn signed_by<'a, 'b: 'a>(
 }
 
 pub(crate) fn key_name(public_key: &[u8]) -> String {
-    digest(&SHA256, public_key).as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&digest(&SHA256, public_key).as_ref()[..8])
 }
 
 pub(crate) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, CertsError> {

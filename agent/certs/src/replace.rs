@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use rcgen::{Issuer, KeyPair, PublicKeyData as _};
+use regent_sys::file::{self, with_suffix};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::extensions::GeneralName;
@@ -149,19 +150,12 @@ fn next(path: &Path) -> PathBuf {
     with_suffix(path, ".next")
 }
 
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
-}
-
-/// Whole before it has its name.
 fn replace(path: &Path, text: &str, mode: u32) -> Result<(), CertsError> {
-    let part = with_suffix(path, ".part");
-    // One that is left from before may have another mode.
-    let _left = fs::remove_file(&part);
-    write_new(&part, text, mode)?;
-    rename(&part, path)
+    file::replace(path, mode, |file| std::io::Write::write_all(file, text.as_bytes())).map_err(|source| CertsError::Io {
+        what: "replace",
+        path: path.to_owned(),
+        source,
+    })
 }
 
 pub(crate) fn read(path: &Path) -> Result<String, CertsError> {

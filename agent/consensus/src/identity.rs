@@ -189,12 +189,7 @@ fn make(dir: &Path) -> Result<(), IdentityError> {
 }
 
 fn write_durably(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let new = dir.join(format!("{name}.new"));
-    let mut file = File::create(&new)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    std::fs::rename(&new, dir.join(name))?;
-    File::open(dir)?.sync_all()
+    regent_sys::file::replace(&dir.join(name), 0o666, |file| file.write_all(bytes))
 }
 
 // === impl RaftDir ===

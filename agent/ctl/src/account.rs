@@ -5,8 +5,8 @@ use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use hyper::Method;
 use jiff::Timestamp;
+use regent_client::Method;
 use serde_json::{Value, json};
 
 use crate::args::{AccountPassword, Output};

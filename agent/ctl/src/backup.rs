@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use hyper::Method;
 use jiff::{SignedDuration, Timestamp};
+use regent_client::Method;
 use regent_core::backup::{BackupStatus, maker};
 use regent_core::view::{ClusterView, MemberView};
 use serde_json::{Value, json};

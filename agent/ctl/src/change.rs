@@ -3,7 +3,7 @@
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
-use hyper::Method;
+use regent_client::Method;
 use regent_core::logical::NOTHING_TO_TAKE;
 use regent_core::state::{AppointReason, HistoryEntry, Outcome};
 use regent_core::view::{ClusterView, MemberView};

@@ -3,12 +3,7 @@
 //! A request that only reads is tried at every address. A change is tried at the next one only when it was certainly not
 //! taken: no connection, or a plain 503. After it was sent, silence means that its outcome is unknown.
 
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
-use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use regent_client::{Error, Method, Request, StatusCode};
 use regent_core::view::ClusterView;
 use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
@@ -20,9 +15,6 @@ use tokio_rustls::TlsConnector;
 
 use crate::connection::{Address, Connection};
 use crate::failure::Failure;
-
-/// Largest answer, bytes.
-const ANSWER_MAX: usize = 16 << 20;
 
 /// Asks members.
 pub(crate) struct Client {
@@ -38,9 +30,6 @@ enum Silence {
     /// It took the certificate for no good one, and no request.
     Refused(String),
 }
-
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 // === impl Client ===
 
@@ -153,73 +142,32 @@ impl Client {
             Ok(Err(why)) => return Err(Silence::NotSent(why)),
             Err(_) => return Err(Silence::NotSent(format!("no connection within {limit:?}"))),
         };
-        let mut request = Request::builder().method(method).uri(path).header(HOST, &address.authority);
-        if let Some(token) = token {
-            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
-        }
-        let bytes = body.map(|body| Bytes::from(body.to_string())).unwrap_or_default();
-        let request = request
-            .header(CONTENT_TYPE, "application/json")
-            .body(Full::new(bytes))
-            .map_err(|_| Silence::NotSent("the token or the path has characters that HTTP does not allow".to_owned()))?;
-        match timeout(limit, exchange(stream, request)).await {
-            Ok(result) => result,
-            Err(_) => Err(Silence::Sent(format!("no answer within {limit:?}"))),
-        }
+        let request = Request { method: method.clone(), path, token: token.map(String::as_str), body };
+        let sent = timeout(limit, stream.send(&address.authority, request)).await;
+        let reply = sent.map_err(|_| Silence::Sent(format!("no answer within {limit:?}")))?.map_err(|error| silence(&error))?;
+        let value = reply.json().map_err(|_| Silence::Sent("the answer is no JSON: is this a Regent API port?".to_owned()))?;
+        Ok((reply.status, value))
     }
 
-    async fn connect(&self, address: &Address, way: &str) -> Result<Box<dyn Stream>, String> {
-        let stream = TcpStream::connect(way).await.map_err(|error| error.to_string())?;
-        // Only costs time when it fails.
-        let _ = stream.set_nodelay(true);
-        let (true, Some(config)) = (address.tls, &self.connection.tls) else { return Ok(Box::new(stream)) };
-        let name = self.connection.server_name.clone().unwrap_or_else(|| address.host().to_owned());
-        let name = ServerName::try_from(name.clone()).map_err(|_| format!("'{name}' is no name for a certificate"))?;
-        let connector = TlsConnector::from(std::sync::Arc::clone(config));
-        let stream = connector.connect(name, stream).await.map_err(|error| format!("TLS: {error}"))?;
-        Ok(Box::new(stream))
+    async fn connect(&self, address: &Address, way: &str) -> Result<regent_client::Connection, String> {
+        let mut tls = None;
+        if let Some(config) = self.connection.tls.clone().filter(|_| address.tls) {
+            let name = self.connection.server_name.clone().unwrap_or_else(|| address.host().to_owned());
+            let name = ServerName::try_from(name.clone()).map_err(|_| format!("'{name}' is no name for a certificate"))?;
+            tls = Some((config.into(), name));
+        }
+        regent_client::Connection::open(way, tls).await.map_err(|error| error.to_string())
     }
 }
 
-async fn exchange(stream: Box<dyn Stream>, request: Request<Full<Bytes>>) -> Result<(StatusCode, Value), Silence> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| silence(&error))?;
-    let exchange = async {
-        let reply = sender.send_request(request).await.map_err(|error| silence(&error))?;
-        let status = reply.status();
-        let body = Limited::new(reply.into_body(), ANSWER_MAX).collect().await;
-        let bytes = body.map_err(|error| Silence::Sent(error.to_string()))?.to_bytes();
-        let value = match bytes.is_empty() {
-            true => Value::Null,
-            false => serde_json::from_slice(&bytes)
-                .map_err(|_| Silence::Sent("the answer is no JSON: is this a Regent API port?".to_owned()))?,
-        };
-        Ok((status, value))
-    };
-    tokio::pin!(connection);
-    tokio::select! {
-        biased;
-        result = exchange => result,
-        ended = &mut connection => Err(match ended {
-            Ok(()) => Silence::Sent("closed without an answer".to_owned()),
-            Err(error) => silence(&error),
-        }),
+fn silence(error: &Error) -> Silence {
+    match error {
+        Error::Invalid => Silence::NotSent(error.to_string()),
+        Error::CertificateRefused(_) => Silence::Refused(format!(
+            "{error}: pass --cert and --key of a pair that the cluster's CA signed and that is valid now"
+        )),
+        Error::Broken(_) => Silence::Sent(format!("{error}: is this a Regent API port?")),
     }
-}
-
-/// In TLS 1.3 a member looks at the certificate when the client's handshake is over: its refusal comes in place of an answer.
-fn silence(error: &hyper::Error) -> Silence {
-    let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(error);
-    while let Some(error) = cause {
-        let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
-        if let Some(rustls::Error::AlertReceived(alert)) = inner.and_then(|inner| inner.downcast_ref()) {
-            return Silence::Refused(format!(
-                "the member refuses the certificate ({alert:?}): pass --cert and --key of a pair that the cluster's CA signed \
-                 and that is valid now"
-            ));
-        }
-        cause = error.source();
-    }
-    Silence::Sent(format!("{error}: is this a Regent API port?"))
 }
 
 fn answer(status: StatusCode, value: Value) -> Result<Value, Failure> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hyper::Method;
+use regent_client::Method;
 use regent_core::MemberId;
 use regent_core::view::{ClusterView, MemberView};
 use serde_json::json;

@@ -67,24 +67,16 @@ fn renewed(text: &str) -> String {
     std::iter::once(new.as_str()).chain(former).map(|line| format!("{line}\n")).collect()
 }
 
-/// At once, with owner and mode as they were: an agent may look at any time.
+/// Keeps the owner and the mode: an agent may read the file at any time.
 fn replace(path: &Path, text: &str) -> std::io::Result<()> {
+    use std::os::unix::fs::{MetadataExt as _, fchown};
     let before = fs::metadata(path)?;
-    let part = path.with_extension("part");
-    match fs::remove_file(&part) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;
-    file.write_all(text.as_bytes())?;
-    {
-        use std::os::unix::fs::MetadataExt as _;
-        // Only root may give a file away; anybody else owns it already.
-        let _own = std::os::unix::fs::chown(&part, Some(before.uid()), Some(before.gid()));
-    }
-    fs::set_permissions(&part, Permissions::from_mode(before.permissions().mode()))?;
-    file.sync_all()?;
-    fs::rename(&part, path)
+    regent_sys::file::replace(path, regent_sys::file::PRIVATE, |file| {
+        // Only root may give a file away. Any other user owns it already.
+        let _own = fchown(&*file, Some(before.uid()), Some(before.gid()));
+        file.set_permissions(before.permissions())?;
+        file.write_all(text.as_bytes())
+    })
 }
 
 #[cfg(test)]

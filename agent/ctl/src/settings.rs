@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hyper::Method;
+use regent_client::Method;
 use serde_json::{Map, Value};
 
 use crate::args::Output;

@@ -1,6 +1,6 @@
 //! PostgreSQL's data come to the major version of the pods' image while the cluster runs: first on a copy, which tells how long that takes.
 
-use hyper::Method;
+use regent_client::Method;
 use regent_core::backup::{RestoreWish, UpgradeStep, maker};
 use serde_json::json;
 

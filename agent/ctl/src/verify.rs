@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hyper::Method;
+use regent_client::Method;
 use regent_core::MemberId;
 use regent_core::message::Role;
 use regent_core::verify::VerifyView;

@@ -136,7 +136,7 @@ impl ClientRules {
     #[must_use]
     pub fn print(&self) -> String {
         let text = format!("{}\0{}", self.rules, self.maps);
-        digest(&SHA256, text.as_bytes()).as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..8])
     }
 }
 

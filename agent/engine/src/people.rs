@@ -70,7 +70,7 @@ pub(crate) fn owners_password(config: &Config) -> Secret {
 fn untold_password() -> Secret {
     let mut random = [0; 14];
     SystemRandom::new().fill(&mut random).expect("the kernel has random numbers");
-    let text: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
+    let text = hex::encode(random);
     // The usual policies want a letter of each case, a digit and a sign.
     Secret::new(text + "-aA1")
 }

@@ -38,7 +38,7 @@ struct Link {
 #[must_use]
 pub fn proof(nonce: u64, passwords: [&str; 2]) -> String {
     let text = format!("{nonce}\n{}\n{}", passwords[0], passwords[1]);
-    digest(&SHA256, text.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest(&SHA256, text.as_bytes()))
 }
 
 /// The passwords in a file of Regent's own, one a line, the newest first.

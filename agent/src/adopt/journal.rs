@@ -7,11 +7,11 @@ use std::{fmt, fs, io};
 use anyhow::Context;
 use regent_core::EngineKind;
 use regent_engine::Heritage;
+use regent_sys::file::write_private;
 use serde::{Deserialize, Serialize};
 
 use super::rules::Doors;
 use crate::config::Config;
-use crate::record_file::replace;
 
 const FILE: &str = "adoption.json";
 
@@ -87,7 +87,7 @@ impl Journal {
     pub(super) fn write(&self, directory: &Path) -> anyhow::Result<()> {
         fs::create_dir_all(directory).with_context(|| format!("cannot make {}", directory.display()))?;
         let path = directory.join(FILE);
-        replace(&path, &serde_json::to_vec_pretty(self)?).with_context(|| format!("cannot write {}", path.display()))
+        write_private(&path, &serde_json::to_vec_pretty(self)?).with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// Whether it was written so long ago that what it says of a server that runs may not hold any more.

@@ -5,10 +5,10 @@ use std::fs;
 use std::process::Command;
 
 use regent_core::EngineKind;
+use regent_sys::file::write_private;
 
 use super::once_more::command_of;
 use crate::config::Config;
-use crate::record_file::replace;
 
 /// What they said when they were looked at last. Not in the agent's directory, which may be closed to the server's user by then.
 const FILE: &str = "mounted-settings";
@@ -19,7 +19,7 @@ pub(super) fn news(config: &Config) -> Vec<String> {
     let path = config.exchange().join(FILE);
     let before = fs::read_to_string(&path).ok();
     if before.as_ref() != Some(&now)
-        && let Err(error) = fs::create_dir_all(config.exchange()).and_then(|()| replace(&path, now.as_bytes()))
+        && let Err(error) = fs::create_dir_all(config.exchange()).and_then(|()| write_private(&path, now.as_bytes()))
     {
         println!("What mounted settings files say cannot be noted in {}: {error}", path.display());
     }

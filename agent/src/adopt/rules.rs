@@ -9,10 +9,10 @@ use std::path::Path;
 use anyhow::Context as _;
 use regent_engine::Finding;
 use regent_engine::client_rules::{ClientRules, inherit};
+use regent_sys::file::write_private;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, Database};
-use crate::record_file::replace;
 
 /// What is written for it, if anything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -129,7 +129,7 @@ impl Doors {
     /// May be repeated.
     pub(super) fn write(&self, database: &Database) -> anyhow::Result<()> {
         for (file, text) in self.files(database) {
-            replace(file, text.as_bytes()).with_context(|| format!("cannot write {}", file.display()))?;
+            write_private(file, text.as_bytes()).with_context(|| format!("cannot write {}", file.display()))?;
             // It may hold the password of a directory: for those who read the agent's other files. In a pod all have one user.
             if rustix::process::geteuid().is_root() {
                 let owner = fs::metadata(&database.admin_password_file)?;

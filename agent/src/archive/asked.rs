@@ -5,8 +5,7 @@ use std::path::Path;
 
 use regent_archive::Store;
 use regent_core::backup::Requests;
-
-use crate::record_file::{Reader, put};
+use regent_sys::file::write_shared;
 
 const FILE: &str = "backup-requests.json";
 const FAILURE: &str = "backup-failure";
@@ -16,7 +15,7 @@ const TOLD: usize = 400;
 /// Leaves them in the folder of both processes ([`crate::exchange`]).
 pub(crate) fn leave(directory: &Path, store: &Store) {
     let left = serde_json::to_vec(&store.requests()).map_err(std::io::Error::from);
-    if let Err(error) = left.and_then(|left| put(&directory.join(FILE), &left, Reader::Beside)) {
+    if let Err(error) = left.and_then(|left| write_shared(&directory.join(FILE), &left)) {
         tracing::debug!(%error, "The requests of this backup are not counted");
     }
 }
@@ -33,7 +32,7 @@ pub(super) fn take(beside: &Path) -> Requests {
 pub(crate) fn leave_failure(directory: &Path, error: &anyhow::Error) {
     let line = format!("{error:#}").split_whitespace().collect::<Vec<_>>().join(" ");
     let told: String = line.chars().take(TOLD).collect();
-    if let Err(error) = put(&directory.join(FAILURE), told.as_bytes(), Reader::Beside) {
+    if let Err(error) = write_shared(&directory.join(FAILURE), told.as_bytes()) {
         tracing::debug!(%error, "Why this backup has failed is in its log alone");
     }
 }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use regent_core::backup::RestoreWish;
+use regent_sys::file::{create_shared, write_shared};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use serde::{Deserialize, Serialize};
 use tokio::net::unix::pipe;
@@ -25,7 +26,6 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::exchange;
-use crate::record_file::{Reader, fresh, put};
 use crate::source::Source;
 
 const WANTED: &str = "restore-wish.json";
@@ -112,7 +112,7 @@ impl Wanted {
     pub(crate) fn ask(&self, home: &Path) -> std::io::Result<()> {
         // Until this one begins, the status would show the output of the last one, such as a dry run.
         let _none = fs::remove_file(home.join(SAID));
-        put(&home.join(WANTED), &serde_json::to_vec(self)?, Reader::Beside)
+        write_shared(&home.join(WANTED), &serde_json::to_vec(self)?)
     }
 
     fn read(home: &Path) -> Option<Self> {
@@ -137,7 +137,7 @@ impl Told {
 
     fn write(id: u64, good: bool, home: &Path) {
         let told = serde_json::to_vec(&Self { id, good }).map_err(std::io::Error::from);
-        if let Err(error) = told.and_then(|told| put(&home.join(TOLD), &told, Reader::Beside)) {
+        if let Err(error) = told.and_then(|told| write_shared(&home.join(TOLD), &told)) {
             tracing::warn!(%error, "How a restore has ended is not told");
         }
     }
@@ -156,7 +156,7 @@ impl Begun {
             "it was begun {times} times, and `regent archive` was killed each time: give that more memory, and ask again"
         );
         let text = serde_json::to_vec(&Self { id, times: times + 1 })?;
-        put(&path, &text, Reader::Beside).with_context(|| format!("cannot write {}", path.display()))
+        write_shared(&path, &text).with_context(|| format!("cannot write {}", path.display()))
     }
 }
 
@@ -185,7 +185,7 @@ async fn serve(words: Vec<OsString>, home: PathBuf) {
                 Ok(begun) => running = Some(begun),
                 Err(error) => {
                     tracing::error!(error = format!("{error:#}"), "A restore cannot begin");
-                    let _unsaid = fresh(&home.join(SAID), Reader::Beside).and_then(|mut said| write!(said, "{error:#}"));
+                    let _unsaid = create_shared(&home.join(SAID)).and_then(|mut said| write!(said, "{error:#}"));
                     end(wanted.id, false, &home);
                 }
             }
@@ -221,7 +221,7 @@ impl Running {
         Begun::again(wanted.id, home)?;
         let args = wanted.args();
         tracing::info!(?args, "A restore begins");
-        let said = fresh(&home.join(SAID), Reader::Beside).with_context(|| format!("cannot write in {}", home.display()))?;
+        let said = create_shared(&home.join(SAID)).with_context(|| format!("cannot write in {}", home.display()))?;
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("restore").args(words).arg("--beside").arg("--bound-to").arg(std::process::id().to_string());
         command.args(args).stdin(Stdio::null()).stdout(said.try_clone()?).stderr(said);

@@ -74,10 +74,7 @@ pub(super) async fn complain(directory: &Path, why: &str) {
 /// Made anew each time: it need not survive a power cut, but is never read half.
 async fn write(file: &Path, now: &BackupStatus) {
     let (path, text) = (file.to_owned(), serde_json::to_vec(now).unwrap_or_default());
-    let write = move || {
-        let new = path.with_extension("new");
-        std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &path))
-    };
+    let write = move || regent_sys::file::write_shared(&path, text);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
         tracing::warn!(%error, path = %file.display(), "How the backups are was not written");
     }

@@ -9,12 +9,12 @@ use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest, Role};
 use regent_core::verify::{Question, Reply};
 use regent_core::view::MemberView;
+use regent_sys::file::create_shared;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::{ACT, AgentBackend, LEADER, LOOK};
 use crate::archive;
-use crate::record_file::{Reader, fresh};
 use crate::runtime::alone::Lost;
 use crate::runtime::members;
 
@@ -108,8 +108,7 @@ impl AgentBackend {
             return Err(ActError::Conflict(status.doing));
         }
         let wanted = self.shared.exchange.join(archive::WANTED);
-        fresh(&wanted, Reader::Beside)
-            .map_err(|error| ActError::Conflict(format!("cannot write {}: {error}", wanted.display())))?;
+        create_shared(&wanted).map_err(|error| ActError::Conflict(format!("cannot write {}: {error}", wanted.display())))?;
         Ok(json!({ "result": "a backup begins: GET /backups tells when it is there" }))
     }
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::Context;
 use regent_consensus::identity::NEWCOMER_FILE;
 use regent_kube::{Access, ApiError, Founding, claim};
+use regent_sys::file::write_private;
 use tokio::time::sleep;
 
 use super::environment::Environment;
-use super::write_private;
 
 /// Our nonce in the record; it is there from before the claim until the cluster is there, so that a crash in between is no end.
 const NONCE_FILE: &str = "founding";

@@ -9,12 +9,11 @@ use regent_core::EngineKind;
 use regent_engine::Holdings;
 use regent_kube::Access;
 use regent_kube::founding::{self, Legacy};
+use regent_sys::file::{write_private, write_shared};
 use tokio::time::sleep;
 
 use super::environment::Environment;
-use super::write_private;
 use crate::config::Config;
-use crate::record_file::{Reader, put};
 
 /// In the agent's directory.
 const FILE: &str = "server-settings.yaml";
@@ -74,7 +73,7 @@ pub(super) async fn share(environment: &Environment, access: &Access, held: &Hol
 pub(super) fn show(config: &Config) {
     let shown = config.exchange().join(FILE);
     let done = match std::fs::read(config.directory.join(FILE)) {
-        Ok(text) => put(&shown, &text, Reader::Beside),
+        Ok(text) => write_shared(&shown, &text),
         Err(_) if shown.exists() => std::fs::remove_file(&shown),
         Err(_) => Ok(()),
     };

@@ -15,10 +15,10 @@ use regent_core::server_settings::variable_name;
 use regent_engine::{EngineError, Fault, Host};
 use regent_supervisor::protocol::{Ask, Done, Job, Start, Tool};
 use regent_supervisor::sandbox::{Network, Sandbox};
+use regent_sys::file::with_suffix;
 
 use super::{keyring, tablespaces};
 use crate::config::{Database, Supervisor};
-use crate::restore::beside;
 use crate::supervisor_link::SupervisorLink;
 
 /// Prefixes of settings by which a server gets its encryption keys over the network.
@@ -55,7 +55,7 @@ impl Limits {
     /// For the server that `server` describes, on the member that `member` describes.
     pub(super) fn new(engine: EngineKind, server: &regent_engine::Config, member: &Database, supervisor: &Supervisor) -> Self {
         let data = server.data_dir.clone();
-        let mut writable = ["", ".new", ".tmp"].map(|end| beside(&data, end)).to_vec();
+        let mut writable = ["", ".new", ".tmp"].map(|end| with_suffix(&data, end)).to_vec();
         writable.extend(regent_engine::homes(server).into_iter().map(|home| home.dir).chain([server.run_dir.clone()]));
         writable.extend(member.sandbox.writable.iter().cloned());
         writable.extend(keyring::directories(&server.server_settings, supervisor, &member.data_dir));
@@ -73,7 +73,7 @@ impl Limits {
                 start.args.extend(QUIET_POSTGRES.iter().flat_map(|setting| ["-c", setting]).map(str::to_owned));
             }
             EngineKind::Mysql => {
-                let (tmp, owner) = (beside(&self.data, ".tmp"), fs::metadata(&self.data)?);
+                let (tmp, owner) = (with_suffix(&self.data, ".tmp"), fs::metadata(&self.data)?);
                 fs::create_dir_all(&tmp).and_then(|()| lchown(&tmp, Some(owner.uid()), Some(owner.gid())))?;
                 start
                     .args
@@ -81,7 +81,7 @@ impl Limits {
                 start.args.push("--event-scheduler=OFF".to_owned());
             }
             EngineKind::Mariadb => {
-                start.args.push(format!("--innodb-tmpdir={}", beside(&self.data, ".tmp").display()));
+                start.args.push(format!("--innodb-tmpdir={}", with_suffix(&self.data, ".tmp").display()));
                 // A compressed statement in the binlog may still name a DATA DIRECTORY.
                 start.args.push("--skip-symbolic-links".to_owned());
             }

@@ -17,11 +17,11 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use futures_util::future::join_all;
 use regent_core::MemberId;
+use regent_sys::file::with_suffix;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::WishArgs;
-use super::scratch::beside;
 use crate::config::Config;
 use crate::private::Private;
 use homes::Homes;
@@ -108,16 +108,16 @@ impl Aside {
     }
 
     fn unfinished(&self) -> PathBuf {
-        beside(&self.data, ".unfinished")
+        with_suffix(&self.data, ".unfinished")
     }
 
     fn kept(&self) -> [PathBuf; 2] {
-        [&self.data, &self.directory].map(|path| beside(path, BEFORE))
+        [&self.data, &self.directory].map(|path| with_suffix(path, BEFORE))
     }
 
     /// What is being removed.
     fn gone(&self) -> [PathBuf; 2] {
-        [&self.data, &self.directory].map(|path| beside(path, ".before-gone"))
+        [&self.data, &self.directory].map(|path| with_suffix(path, ".before-gone"))
     }
 
     /// The directory of the agent goes first: without it nobody takes this member for one of the old cluster.

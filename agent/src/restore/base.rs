@@ -18,11 +18,12 @@ use regent_core::MemberId;
 use regent_core::server_settings::plain_name;
 use regent_engine::{Donor, EngineError, Fault};
 use regent_supervisor::protocol::{Ask, Done, Job};
+use regent_sys::file::with_suffix;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 use super::instant::held_at;
 use super::room::Room;
-use super::scratch::{self, beside, clear, remove};
+use super::scratch::{self, clear, remove};
 use crate::archive::Heart;
 use crate::config::Config;
 use crate::private::Private;
@@ -49,7 +50,7 @@ pub(crate) async fn make(config: &Config, me: MemberId, donor: &Donor, place: &P
         heart.beat();
         told(progress);
     };
-    let copies = [scratch.clone(), beside(&scratch, ".new")];
+    let copies = [scratch.clone(), with_suffix(&scratch, ".new")];
     let name = OnceLock::new();
     let store = Box::pin(async {
         bring(&server, (config, me), donor, (&scratch, &room)).await?;
@@ -209,7 +210,7 @@ fn show_sockets(own: &Path, private: &Path) -> anyhow::Result<()> {
 impl Gift {
     async fn prepare(server: &Private, config: &Config, me: MemberId) -> anyhow::Result<Self> {
         let database = config.database.as_ref().context("a witness has no database to back up")?;
-        let from = Private::open(config, me, &beside(&database.data_dir, ".from"), "d").await?;
+        let from = Private::open(config, me, &with_suffix(&database.data_dir, ".from"), "d").await?;
         show_sockets(&database.run_dir, from.run_dir())?;
         let (gives, takes) = (from.run_dir().join("copy.fifo"), server.run_dir().join("copy.fifo"));
         pipe_between(&gives, &takes)?;

@@ -14,11 +14,12 @@ use regent_archive::Agent;
 use regent_core::{EngineKind, Epoch, MemberId};
 use regent_engine::part::{Destination, FIFO, Primary, Report, STAGING, Script, split_names};
 use regent_engine::{Part, Secret};
+use regent_sys::file::with_suffix;
 use tokio::io::AsyncWriteExt as _;
 
 use super::base::make_pipe;
 use super::choice::Choice;
-use super::scratch::{self, beside};
+use super::scratch::{self};
 use super::temporary::with_restored;
 use super::told::Teller;
 use crate::config::Config;
@@ -146,7 +147,7 @@ impl Only {
         };
         is_free()?;
         let (partial, cannot) =
-            (beside(file, &format!(".partial-{}", std::process::id())), || format!("cannot write {}", file.display()));
+            (with_suffix(file, &format!(".partial-{}", std::process::id())), || format!("cannot write {}", file.display()));
         let new = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&partial).with_context(cannot)?;
         let (mut output, mut nowhere) = (tokio::fs::File::from_std(new), tokio::io::sink());
         let written = with_restored(member, scratch::ONLY, backup, async |server| {
@@ -172,7 +173,7 @@ impl Only {
         let loaded = with_restored((config, me), scratch::ONLY, backup, async |server| {
             source = Some(server.shared_engine()).filter(|_| !dry_run);
             // A supervisor runs one job at a time.
-            let loader = Private::open(config, me, &beside(&live.data_dir, ".into"), "i").await?;
+            let loader = Private::open(config, me, &with_suffix(&live.data_dir, ".into"), "i").await?;
             make_pipe(&loader.run_dir().join(FIFO))?;
             let primary = Primary { config: &live, loader: loader.host(), loader_dir: loader.run_dir(), dry_run };
             self.copy(server, config, Destination::Primary(primary)).await

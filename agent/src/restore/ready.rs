@@ -10,13 +10,14 @@ use anyhow::{Context as _, ensure};
 use regent_archive::Agent;
 use regent_core::{MemberId, Position};
 use regent_engine::{Secret, parts_data};
+use regent_sys::file::with_suffix;
 
 use super::WishArgs;
 use super::aside::BEFORE;
 use super::base::modest;
 use super::choice::Choice;
 use super::room::Room;
-use super::scratch::{beside, clear, sweep};
+use super::scratch::{clear, sweep};
 use super::target::{Target, check_program, see_room};
 use crate::config::Config;
 use crate::private::Private;
@@ -36,7 +37,7 @@ pub(crate) fn keeps(data: &Path) -> bool {
 
 /// Directories beside `data` whose names go on with `end`.
 fn beside_with(data: &Path, end: &str) -> Vec<PathBuf> {
-    let start = beside(data, end);
+    let start = with_suffix(data, end);
     let Some((folder, start)) = start.parent().zip(start.file_name().and_then(|name| name.to_str())) else { return Vec::new() };
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     entries
@@ -78,7 +79,7 @@ pub(super) async fn make(config: &Config, me: MemberId, choice: &mut Choice, mad
 
 /// Where data lie that a member is to take in.
 pub(crate) fn ready_place(data: &Path) -> PathBuf {
-    beside(data, READY)
+    with_suffix(data, READY)
 }
 
 /// Refuses where something is kept already, or the data lie in more than one place.
@@ -88,7 +89,7 @@ pub(crate) fn ready_place(data: &Path) -> PathBuf {
 pub(crate) fn see_fit(config: &Config) -> anyhow::Result<()> {
     let database = config.database.as_ref().context("a witness has no database: restore on another member")?;
     let data = &database.data_dir;
-    let before = Some(beside(data, BEFORE)).filter(|before| before.exists());
+    let before = Some(with_suffix(data, BEFORE)).filter(|before| before.exists());
     if let Some(kept) = beside_with(data, KEPT).into_iter().next().or(before) {
         let kept = kept.display();
         anyhow::bail!("{kept} is kept from an earlier restore: end that by --done, or take it back by --undo");
@@ -148,7 +149,7 @@ pub(crate) async fn forget(config: &Config, me: MemberId) -> anyhow::Result<()> 
     let ready = &ready_place(data);
     if ready.exists() {
         // What is removed in part must not be taken in.
-        let mark = std::fs::File::create(beside(ready, ".unfinished")).context("cannot mark what is removed")?;
+        let mark = std::fs::File::create(with_suffix(ready, ".unfinished")).context("cannot mark what is removed")?;
         mark.sync_all()?;
     }
     let server = Private::open(config, me, ready, "r").await?;

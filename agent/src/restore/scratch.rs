@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use regent_supervisor::protocol::{Ask, Job};
+use regent_sys::file::with_suffix;
 use rustix::fs::{FlockOperation, OFlags, flock};
 
 use super::room::Room;
@@ -31,13 +32,6 @@ const LOCK: &str = ".supervisor.lock";
 /// Who takes a table out of a backup starts one server after the other, and has no lock in between.
 const BETWEEN: Duration = Duration::from_secs(2);
 
-/// `<data><end>`.
-pub(crate) fn beside(data: &Path, end: &str) -> PathBuf {
-    let mut name = data.as_os_str().to_owned();
-    name.push(end);
-    name.into()
-}
-
 /// Where a copy of this member's lies, and the room that it has there.
 ///
 /// # Errors
@@ -45,7 +39,7 @@ pub(crate) fn beside(data: &Path, end: &str) -> PathBuf {
 pub(super) fn place(config: &Config, end: &str) -> anyhow::Result<(PathBuf, Room)> {
     let data = &config.database.as_ref().context("a witness has no database: do this on another member")?.data_dir;
     let path = match config.backup.as_ref().and_then(|backup| backup.scratch.as_ref()) {
-        None => beside(data, end),
+        None => with_suffix(data, end),
         Some(folder) => {
             ensure!(folder.is_dir(), "backup.scratch: there is no directory {}: make it (or mount it) first", folder.display());
             // Members of one machine may share it, and people's names hold any character.
@@ -84,8 +78,8 @@ pub(super) async fn remove(server: Private, scratch: &Path, data: &Path) -> anyh
 
 /// Removes what servers of their own have left beside their directory, and tools beside the member's `data`.
 pub(super) fn sweep(scratch: &Path, data: &Path) {
-    let ends = [".tmp", ".swap", ".unfinished", LOCK].map(|end| beside(scratch, end));
-    let others = [".from", ".into"].map(|end| beside(&beside(data, end), LOCK));
+    let ends = [".tmp", ".swap", ".unfinished", LOCK].map(|end| with_suffix(scratch, end));
+    let others = [".from", ".into"].map(|end| with_suffix(&with_suffix(data, end), LOCK));
     for path in ends.into_iter().chain(others) {
         if let Err(error) = remove_all(&path) {
             tracing::warn!(%error, path = %path.display(), "A file of the backup stays until the next one");
@@ -99,7 +93,7 @@ pub(crate) fn clear_leftovers(config: &Config) {
     let Some(database) = &config.database else { return };
     for end in [BASE, ONLY, DRILL] {
         // The folder may have been named since.
-        let own = beside(&database.data_dir, end);
+        let own = with_suffix(&database.data_dir, end);
         let named = place(config, end).ok().map(|(path, _)| path).filter(|path| *path != own);
         for scratch in named.into_iter().chain([own]) {
             if let Err(error) = clear_leftover(&scratch) {
@@ -110,11 +104,11 @@ pub(crate) fn clear_leftovers(config: &Config) {
 }
 
 fn clear_leftover(scratch: &Path) -> anyhow::Result<()> {
-    let all = BESIDE.map(|end| beside(scratch, end));
+    let all = BESIDE.map(|end| with_suffix(scratch, end));
     if !all.iter().any(|path| path.symlink_metadata().is_ok()) {
         return Ok(());
     }
-    let path = beside(scratch, LOCK);
+    let path = with_suffix(scratch, LOCK);
     if lock(&path)?.is_none() {
         return Ok(());
     }
@@ -132,7 +126,7 @@ pub(super) struct Claim {
 
 impl Claim {
     pub(super) fn take(config: &Config, end: &str) -> anyhow::Result<Option<Self>> {
-        let path = beside(&place(config, end)?.0, ".lock");
+        let path = with_suffix(&place(config, end)?.0, ".lock");
         // On a new machine the supervisor creates that directory, for the server's user.
         if !path.with_file_name("").exists() {
             return Ok(None);
@@ -179,16 +173,16 @@ mod tests {
     fn what_a_killed_backup_left_goes_and_one_that_runs_keeps_its_own() {
         let dir = tempfile::tempdir().expect("a directory");
         let (data, base) = (dir.path().join("data"), dir.path().join("data.base"));
-        for path in [&data, &beside(&base, ".new")] {
+        for path in [&data, &with_suffix(&base, ".new")] {
             fs::create_dir(path).expect("made");
             fs::write(path.join("table"), "rows").expect("written");
         }
-        let runs = File::create(beside(&base, LOCK)).expect("a lock");
+        let runs = File::create(with_suffix(&base, LOCK)).expect("a lock");
         flock(&runs, FlockOperation::LockExclusive).expect("locked");
         clear_leftover(&base).expect("left alone");
-        assert!(beside(&base, ".new").exists());
+        assert!(with_suffix(&base, ".new").exists());
         drop(runs);
         clear_leftover(&base).expect("removed");
-        assert!(!beside(&base, ".new").exists() && data.join("table").exists());
+        assert!(!with_suffix(&base, ".new").exists() && data.join("table").exists());
     }
 }

@@ -10,13 +10,13 @@ use regent_core::{EngineKind, MemberId};
 use regent_engine::Secret;
 use regent_engine::alone::Handover;
 use regent_supervisor::protocol::{Ask, Done, Job, Tool};
+use regent_sys::file::with_suffix;
 
 use super::aside::{self, Aside, remove};
 use super::choice::Choice;
 use super::mapping::{self, Mapping};
 use super::replay::{self, Interrupted, Restored};
 use super::room::Room;
-use super::scratch::beside;
 use super::told::Teller;
 use super::{Args, drill};
 use crate::config::Config;
@@ -62,7 +62,7 @@ pub(super) async fn examine(config: &Config, choice: &Choice, args: &Args) -> an
         let remedy = "--in-place sets aside what is there";
         ensure!(is_unused(directory)?, "this member belongs to a cluster ({} is not empty): {remedy}", directory.display());
         // Left by a restore or a first start that was interrupted: it counts as empty.
-        let unfinished = beside(&database.data_dir, ".unfinished").exists();
+        let unfinished = with_suffix(&database.data_dir, ".unfinished").exists();
         ensure!(is_empty(&database.data_dir)? || unfinished, "{data} is not empty: {remedy}");
         None
     };
@@ -70,7 +70,7 @@ pub(super) async fn examine(config: &Config, choice: &Choice, args: &Args) -> an
     let (hold_events, mappings) = (args.hold_events, args.tablespace_mapping.clone());
     ensure!(mappings.is_empty() || config.engine == EngineKind::Postgres, "--tablespace-mapping is for PostgreSQL only");
     mapping::check(&mappings)?;
-    Ok(Target { log: beside(&data, ".log"), data, aside, room: None, hold_events, mappings })
+    Ok(Target { log: with_suffix(&data, ".log"), data, aside, room: None, hold_events, mappings })
 }
 
 /// Refuses a volume without room for the database that is restored.
@@ -85,7 +85,7 @@ impl Target {
     pub(super) fn scratch(data: &Path, room: Room) -> Self {
         Self {
             data: data.to_owned(),
-            log: beside(data, ".log"),
+            log: with_suffix(data, ".log"),
             aside: None,
             room: Some(room),
             hold_events: false,

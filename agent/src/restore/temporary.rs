@@ -3,11 +3,12 @@
 use anyhow::Context as _;
 use regent_core::MemberId;
 use regent_engine::Secret;
+use regent_sys::file::with_suffix;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::base::modest;
 use super::choice::Choice;
-use super::scratch::{self, beside};
+use super::scratch::{self};
 use super::target::{Target, see_room};
 use crate::config::Config;
 use crate::private::Private;
@@ -27,7 +28,7 @@ pub(super) async fn with_restored<T>(
     let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
     let remove = async || {
         let server = Private::open(config, me, &copy, "o").await?;
-        super::aside::remove(&beside(&copy, ".log"))?;
+        super::aside::remove(&with_suffix(&copy, ".log"))?;
         scratch::remove(server, &copy, data).await
     };
     // What an earlier run has left.

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use regent_archive::{Agent, Whose};
 use regent_consensus::Identity;
+use regent_sys::file::with_suffix;
 
 use super::OWNER;
 use super::aside::BEFORE;
-use super::scratch::beside;
 use crate::config::Config;
 
 /// `from`, `founding`: what a person has named.
@@ -30,7 +30,7 @@ pub(super) async fn whose(config: &Config, from: Option<&str>, founding: Option<
 
 /// What lies on this member's disks says it, also where a restore was interrupted that had set it aside.
 fn own(config: &Config) -> Option<String> {
-    let both = |path: &Path| [path.to_owned(), beside(path, BEFORE)];
+    let both = |path: &Path| [path.to_owned(), with_suffix(path, BEFORE)];
     let of_agent = |directory: &Path| Identity::read(&directory.join("raft")).ok().flatten()?.cluster_id;
     let of_data = |data: &Path| {
         let owner = std::fs::read_to_string(data.join(OWNER)).ok()?;

@@ -16,6 +16,7 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::join_all;
 use regent_core::{ClusterState, MemberId};
+use regent_sys::file::write_private;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -24,7 +25,6 @@ use super::Shared;
 use super::joining::{Place, raft_dir};
 use super::start::die;
 use crate::config::Config;
-use crate::record_file::replace;
 
 /// Beside the Raft directory.
 const NOTE: &str = "alone.json";
@@ -70,7 +70,7 @@ impl Lost {
     /// Ends the agent; the next one goes on alone.
     pub(crate) fn give_up(&self, shared: &Arc<Shared>) -> anyhow::Result<()> {
         let path = shared.home.join(NOTE);
-        if let Err(error) = serde_json::to_vec(self).map_err(io::Error::from).and_then(|text| replace(&path, &text)) {
+        if let Err(error) = serde_json::to_vec(self).map_err(io::Error::from).and_then(|text| write_private(&path, &text)) {
             let _ = fs::remove_file(&path);
             return Err(error).with_context(|| format!("cannot write {}", path.display()));
         }

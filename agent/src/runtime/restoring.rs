@@ -19,6 +19,7 @@ use regent_core::backup::{RestoreStatus, RestoreWish, UpgradeStep};
 use regent_core::settings::Durability;
 use regent_core::state::{Applied, Command, Outcome, Phase, SyncMode};
 use regent_core::view::ClusterView;
+use regent_sys::file::write_private;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
@@ -28,7 +29,6 @@ use super::{Shared, upgrading};
 use crate::archive::{self, Told, Wanted};
 use crate::clock;
 use crate::exchange::STEP;
-use crate::record_file::replace;
 use crate::upgrade;
 
 /// A wish is answered within this.
@@ -412,7 +412,7 @@ impl Step {
 
     fn write(&self, shared: &Shared) -> Result<(), String> {
         let path = shared.home.join(STEP);
-        let written = serde_json::to_vec(self).map_err(std::io::Error::from).and_then(|text| replace(&path, &text));
+        let written = serde_json::to_vec(self).map_err(std::io::Error::from).and_then(|text| write_private(&path, &text));
         written.map_err(|error| format!("cannot write {}: {error}", path.display()))
     }
 }

@@ -18,13 +18,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
-use hyper::{Method, Request};
-use hyper_util::rt::TokioIo;
 use regent_certs::SignedBy;
+use regent_client::{Connection, Method, Reply, Request};
 use regent_core::line::Line;
 use regent_core::message::{Role, ServerStatus};
 use regent_core::state::{AppointReason, HandedOver, HistoryEntry, Outcome, Phase, SyncMode, taken_over};
@@ -34,6 +29,7 @@ use regent_engine::Permit;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -57,8 +53,6 @@ const JUST_BACK_MS: u64 = 60_000;
 const RECOVERS_MS: u64 = 600_000;
 /// Who has heard nothing for so long may have missed one of the primaries there.
 const UNHEARD: Duration = Duration::from_secs(10);
-/// Largest answer, bytes.
-const ANSWER_MAX: usize = 16 << 20;
 
 /// How it is asked, and what it said last.
 pub(crate) struct Site {
@@ -95,9 +89,6 @@ pub(super) struct Now {
     /// Whose data, as of the newest epoch in which somebody served.
     line: Option<Line>,
 }
-
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// The member that takes the writes there.
 fn serving(view: &ClusterView) -> Option<&MemberView> {
@@ -185,8 +176,8 @@ impl Site {
         let asked = self.api.iter().map(|api| async move {
             let told = async {
                 // By its own word: it may be known by another address here than there.
-                let own = self.ask(api, Method::GET, "/patroni", None).await?;
-                let view = serde_json::from_value::<ClusterView>(self.ask(api, Method::GET, "/cluster", None).await?)?;
+                let own: Value = self.get(api, "/patroni").await?;
+                let view: ClusterView = self.get(api, "/cluster").await?;
                 anyhow::Ok((own["regent"]["leader"] == true, view))
             };
             let told = timeout(ANSWERS, told).await.map_err(|_| anyhow!("no answer"));
@@ -403,7 +394,7 @@ impl Site {
     async fn change(&self, path: &str, body: &Value) -> anyhow::Result<Value> {
         let mut failures = Vec::new();
         for api in &self.api {
-            match timeout(CHANGES, self.ask(api, Method::POST, path, Some(body))).await {
+            match timeout(CHANGES, self.post(api, path, body)).await {
                 Ok(Ok(value)) => return Ok(value),
                 Ok(Err(error)) => failures.push(format!("{api}: {error:#}")),
                 Err(_) => failures.push(format!("{api}: no answer")),
@@ -412,37 +403,26 @@ impl Site {
         bail!("the other site does not take {path}: {}", failures.join("; "))
     }
 
-    async fn ask(&self, api: &str, method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Value> {
-        let stream = timeout(ANSWERS, TcpStream::connect(api)).await??;
-        let stream: Box<dyn Stream> = match &self.tls {
-            None => Box::new(stream),
-            Some(tls) => {
-                let name = ServerName::try_from("regent").context("a name")?;
-                Box::new(TlsConnector::from(Arc::clone(tls)).connect(name, stream).await?)
-            }
-        };
-        let mut request = Request::builder().method(method).uri(path).header(HOST, api).header(CONTENT_TYPE, "application/json");
-        if body.is_some() {
-            let token = tokio::fs::read_to_string(&self.token_file).await;
-            let token = token.with_context(|| format!("read {}", self.token_file.display()))?;
-            request = request.header(AUTHORIZATION, format!("Bearer {}", token.lines().next().unwrap_or_default().trim()));
-        }
-        let request = request.body(Full::new(body.map(|body| Bytes::from(body.to_string())).unwrap_or_default()))?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        let exchange = async {
-            let reply = sender.send_request(request).await?;
-            let status = reply.status();
-            let body = Limited::new(reply.into_body(), ANSWER_MAX).collect().await.map_err(|error| anyhow!("{error}"))?;
-            let value: Value = serde_json::from_slice(&body.to_bytes()).context("the answer is no JSON")?;
-            ensure!(status.is_success(), "{}", value["error"].as_str().unwrap_or("refused"));
-            Ok(value)
-        };
-        tokio::pin!(exchange, connection);
-        tokio::select! {
-            biased;
-            value = &mut exchange => value,
-            _ended = &mut connection => exchange.await,
-        }
+    async fn get<T: DeserializeOwned>(&self, api: &str, path: &str) -> anyhow::Result<T> {
+        self.send(api, Request::get(path)).await?.json().context("the answer is not understood")
+    }
+
+    async fn post(&self, api: &str, path: &str, body: &Value) -> anyhow::Result<Value> {
+        let tokens = tokio::fs::read_to_string(&self.token_file).await;
+        let tokens = tokens.with_context(|| format!("read {}", self.token_file.display()))?;
+        let request = Request { method: Method::POST, path, token: tokens.lines().next().map(str::trim), body: Some(body) };
+        Ok(self.send(api, request).await?.json()?)
+    }
+
+    async fn send(&self, api: &str, request: Request<'_>) -> anyhow::Result<Reply> {
+        let tls = self.tls.clone().map(Into::into).zip(Some(ServerName::try_from("regent")?));
+        let reply = timeout(ANSWERS, Connection::open(api, tls)).await??.send(api, request).await?;
+        ensure!(
+            reply.status.is_success(),
+            "{}",
+            reply.json::<Value>().unwrap_or_default()["error"].as_str().unwrap_or("refused")
+        );
+        Ok(reply)
     }
 
     fn read(&self) -> std::sync::RwLockReadGuard<'_, Seen> {

@@ -13,13 +13,13 @@ use anyhow::{Context as _, ensure};
 use regent_archive::Agent;
 use regent_core::MemberId;
 use regent_core::backup::{Rehearsal, UpgradeStep};
+use regent_sys::file::write_shared;
 
 use super::programs::Programs;
 use super::work::{self, Work};
 use crate::clock;
 use crate::config::Config;
 use crate::exchange;
-use crate::record_file::{Reader, put};
 use crate::reserve;
 use crate::restore;
 
@@ -71,8 +71,7 @@ pub(crate) async fn running(config: &Config, step: UpgradeStep, dry_run: bool) -
     let error: String =
         rehearsed.as_ref().err().map(|error| format!("{error:#}").chars().take(REASON_MAX).collect()).unwrap_or_default();
     let told = Rehearsal { from, to, seconds: *rehearsed.as_ref().unwrap_or(&0), at_ms: clock::wall_ms(), error };
-    put(&config.exchange().join(REHEARSAL), &serde_json::to_vec(&told)?, Reader::Beside)
-        .context("how it went is not written down")?;
+    write_shared(&config.exchange().join(REHEARSAL), &serde_json::to_vec(&told)?).context("how it went is not written down")?;
     let seconds = rehearsed?;
     println!("The data can be upgraded: about {seconds} s without writes.");
     Ok(())

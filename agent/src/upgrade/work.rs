@@ -10,12 +10,13 @@ use anyhow::{Context as _, ensure};
 use regent_core::MemberId;
 use regent_engine::{Ancestor, Donor, Successor};
 use regent_supervisor::protocol::{Ask, Job};
+use regent_sys::file::with_suffix;
 
 use super::follow::follow;
 use super::programs::Programs;
 use crate::config::Config;
 use crate::private::Private;
-use crate::restore::{beside, modest};
+use crate::restore::modest;
 
 /// Small requests.
 const SHORT: Duration = Duration::from_secs(60);
@@ -69,7 +70,7 @@ impl<'a> Work<'a> {
 
     /// Refuses where people have directories of the names that it needs.
     pub(super) fn see_free(&self) -> anyhow::Result<()> {
-        let is_ours = beside(&self.data, OURS).exists();
+        let is_ours = with_suffix(&self.data, OURS).exists();
         for path in places(&self.data) {
             ensure!(is_ours || !path.exists(), "{} is there, and is no upgrade's: move it away", path.display());
         }
@@ -79,7 +80,7 @@ impl<'a> Work<'a> {
     /// From now on the directories beside the data are this upgrade's.
     pub(super) fn begin(&self) -> anyhow::Result<()> {
         self.see_free()?;
-        let mark = beside(&self.data, OURS);
+        let mark = with_suffix(&self.data, OURS);
         fs::write(&mark, "").with_context(|| format!("cannot write {}", mark.display()))
     }
 
@@ -125,7 +126,7 @@ impl<'a> Work<'a> {
     pub(super) fn follow_files(&self) -> anyhow::Result<()> {
         self.see_spaces()?;
         println!("copying the data …");
-        let (begun, mut before) = (beside(&self.old, BEGUN), Duration::MAX);
+        let (begun, mut before) = (with_suffix(&self.old, BEGUN), Duration::MAX);
         loop {
             fs::write(&begun, crate::boot::number().to_string()).with_context(|| format!("cannot write {}", begun.display()))?;
             // By the clock of the volume, as the times of the files are.
@@ -146,7 +147,7 @@ impl<'a> Work<'a> {
     /// What is left of it once the server is stopped: now the copy is the data.
     pub(super) fn finish_files(&self) -> anyhow::Result<()> {
         self.see_spaces()?;
-        let begun = beside(&self.old, BEGUN);
+        let begun = with_suffix(&self.old, BEGUN);
         // Nothing of the copy was synced: after a power cut its files may be as long as before, and empty.
         let is_whole = fs::read_to_string(&begun).is_ok_and(|text| text == crate::boot::number().to_string());
         // What is done with the copy afterwards makes it another one.
@@ -269,17 +270,17 @@ impl<'a> Work<'a> {
 
 /// Where it is done: beside the copy of the old data lie the new ones.
 fn places(data: &Path) -> [PathBuf; 2] {
-    [".older", ".newer"].map(|end| beside(data, end))
+    [".older", ".newer"].map(|end| with_suffix(data, end))
 }
 
 /// Servers of a process that was killed may still be ending beside `data`.
 pub(super) async fn settle(config: &Config, me: MemberId, data: &Path) -> anyhow::Result<()> {
-    if !beside(data, OURS).exists() {
+    if !with_suffix(data, OURS).exists() {
         return Ok(());
     }
     for (place, name) in places(data).iter().zip(["o", "n"]) {
         // Where a copy has just begun there was none yet.
-        if place.exists() && !beside(place, BEGUN).exists() {
+        if place.exists() && !with_suffix(place, BEGUN).exists() {
             Private::open(config, me, place, name).await?.close().await?;
         }
     }
@@ -288,12 +289,13 @@ pub(super) async fn settle(config: &Config, me: MemberId, data: &Path) -> anyhow
 
 /// Removes what an upgrade of `data` has left.
 pub(super) fn clear(data: &Path) -> anyhow::Result<()> {
-    let mark = beside(data, OURS);
+    let mark = with_suffix(data, OURS);
     if !mark.exists() {
         return Ok(());
     }
     for path in &places(data) {
-        let ends = ["", ".new", ".old", ".tmp", ".swap", ".unfinished", ".supervisor.lock", BEGUN].map(|end| beside(path, end));
+        let ends =
+            ["", ".new", ".old", ".tmp", ".swap", ".unfinished", ".supervisor.lock", BEGUN].map(|end| with_suffix(path, end));
         for path in ends.iter().filter(|path| path.exists()) {
             let gone = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
             gone.with_context(|| format!("cannot remove {}", path.display()))?;
@@ -328,7 +330,7 @@ mod tests {
         fs::create_dir(&theirs).unwrap();
         clear(&data).unwrap();
         assert!(theirs.exists());
-        fs::write(beside(&data, OURS), "").unwrap();
+        fs::write(with_suffix(&data, OURS), "").unwrap();
         clear(&data).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }

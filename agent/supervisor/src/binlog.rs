@@ -21,6 +21,7 @@ use std::path::Path;
 
 use crate::error::Error;
 use crate::files::{no_follow, remove, sync_dir};
+use regent_logformat::binlog::{FORMAT, HEADER, Header, MAGIC, number};
 
 pub use mariadb::{cut_prepared, note_start};
 pub use mysql::cut;
@@ -29,12 +30,6 @@ pub use mysql::cut;
 const INDEX: &str = "binlog.index";
 /// What was cut off last: a log of its own, which `mysqlbinlog` reads.
 const KEPT: &str = "unacknowledged.binlog";
-/// How a log begins that MySQL has not encrypted.
-const MAGIC: &[u8; 4] = b"\xfebin";
-/// Time 4, kind 1, server 4, size 4, position 4, flags 2 bytes.
-const HEADER: usize = 19;
-/// The first event of each log. Its first flag says that the log was not closed.
-const FORMAT: u8 = 15;
 /// So much of an event tells whose transaction it begins, or which table it changes.
 const BEGINNING: usize = 160;
 const BUFFER: usize = 64 << 10;
@@ -145,9 +140,10 @@ fn find(file: &File, mut meaning: impl FnMut(&Event<'_>) -> Meaning) -> io::Resu
     while magic == *MAGIC && size - at >= HEADER as u64 {
         let (mut header, mut body) = ([0; HEADER], [0; BEGINNING]);
         reader.read_exact(&mut header)?;
-        let (length, is_first) = (number(&header[9..13]), at == MAGIC.len() as u64);
+        let Header { kind, server, length, is_in_use } = Header::parse(&header);
+        let is_first = at == MAGIC.len() as u64;
         // One that was closed in order has nothing that is only prepared.
-        if is_first && (header[4] != FORMAT || header[17] & 1 == 0) {
+        if is_first && (kind != FORMAT || !is_in_use) {
             return Ok(None);
         }
         if length < HEADER as u64 || length > size - at {
@@ -156,8 +152,7 @@ fn find(file: &File, mut meaning: impl FnMut(&Event<'_>) -> Meaning) -> io::Resu
         let rest = length - HEADER as u64;
         let body = &mut body[..usize::try_from(rest).unwrap_or(usize::MAX).min(BEGINNING)];
         reader.read_exact(body)?;
-        let server = u32::from_le_bytes([header[5], header[6], header[7], header[8]]);
-        match (meaning(&Event { kind: header[4], server, body }), cut.transactions) {
+        match (meaning(&Event { kind, server, body }), cut.transactions) {
             (Meaning::Goes, 0) => (cut.at, cut.transactions) = (at, 1),
             (Meaning::Goes, _) => cut.transactions += 1,
             (Meaning::Nothing, _) | (Meaning::Stays, 0) => {}
@@ -170,11 +165,6 @@ fn find(file: &File, mut meaning: impl FnMut(&Event<'_>) -> Meaning) -> io::Resu
         }
     }
     Ok(Some(cut).filter(|cut| cut.transactions > 0))
-}
-
-/// Up to eight bytes, the least first.
-fn number(bytes: &[u8]) -> u64 {
-    bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
 #[cfg(test)]

@@ -171,7 +171,7 @@ impl Pass {
     fn draw(socket: &Path, mode: u32) -> Result<Self, Error> {
         let (source, mut bytes) = (Path::new("/dev/urandom"), [0; 16]);
         fs::File::open(source).and_then(|mut file| file.read_exact(&mut bytes)).map_err(Error::path("draw from", source))?;
-        let pass = Self { file: pass_file(socket), text: bytes.iter().map(|byte| format!("{byte:02x}")).collect(), mode };
+        let pass = Self { file: pass_file(socket), text: hex::encode(bytes), mode };
         pass.write()?;
         Ok(pass)
     }

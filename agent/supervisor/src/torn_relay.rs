@@ -16,13 +16,8 @@ use std::path::Path;
 use crate::error::Error;
 use crate::files::no_follow;
 use crate::relay::RELAY_LOG;
+use regent_logformat::binlog::{FORMAT, HEADER, Header, MAGIC};
 
-/// How a log begins that is not encrypted.
-const MAGIC: &[u8; 4] = b"\xfebin";
-/// Time 4, kind 1, server 4, size 4, position 4, flags 2 bytes.
-const HEADER: usize = 19;
-/// The first event of each log describes the format.
-const FORMAT: u8 = 15;
 /// No server sends a larger one.
 const EVENT_MAX: u64 = (1 << 30) + (64 << 20);
 const BUFFER: usize = 64 << 10;
@@ -65,9 +60,9 @@ fn torn_at(file: &File, size: u64) -> std::io::Result<Option<u64>> {
             return Ok(Some(at));
         }
         reader.read_exact(&mut header)?;
-        let length = u64::from(u32::from_le_bytes([header[9], header[10], header[11], header[12]]));
+        let Header { kind, length, .. } = Header::parse(&header);
         let is_first = at == MAGIC.len() as u64;
-        if (is_first && header[4] != FORMAT) || length > EVENT_MAX {
+        if (is_first && kind != FORMAT) || length > EVENT_MAX {
             return Ok(None);
         }
         if length < HEADER as u64 {

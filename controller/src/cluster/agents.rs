@@ -3,11 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use regent_client::{Connection, Method, Reply, Request, StatusCode};
 use regent_core::backup::{BackupStatus, RestoreStatus};
 use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
@@ -22,8 +18,6 @@ use super::trust::Trust;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same for a change, which may wait for replicas. An agent gives up after 10 s.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(11);
-/// Largest answer: a cluster's view with its whole history.
-const ANSWER_MAX: usize = 4 * 1024 * 1024;
 
 /// An agent that did not answer as wanted.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +78,7 @@ pub async fn restore(host: IpAddr, port: u16, trust: &Trust) -> Result<RestoreSt
 }
 
 async fn read<T: DeserializeOwned>(host: IpAddr, port: u16, trust: &Trust, path: &str) -> Result<T, AgentError> {
-    let (status, body) = ask((host, port), trust, (Method::GET, path, Bytes::new()), None, CALL_TIMEOUT).await?;
+    let Reply { status, body, .. } = ask((host, port), trust, Request::get(path), CALL_TIMEOUT).await?;
     if !status.is_success() {
         return Err(refused(host, status, &body));
     }
@@ -93,8 +87,8 @@ async fn read<T: DeserializeOwned>(host: IpAddr, port: u16, trust: &Trust, path:
 
 /// Whether the agent at this address is that of `pod`, and its server the primary: by now the address may be another pod's.
 pub async fn serves(host: IpAddr, port: u16, trust: &Trust, namespace: &str, pod: &str) -> bool {
-    let primary = ask((host, port), trust, (Method::GET, "/primary", Bytes::new()), None, CALL_TIMEOUT).await;
-    primary.is_ok_and(|(status, _)| status.is_success())
+    let primary = ask((host, port), trust, Request::get("/primary"), CALL_TIMEOUT).await;
+    primary.is_ok_and(|reply| reply.status.is_success())
         && view(host, port, trust).await.is_ok_and(|view| view.is_primary_of(namespace, pod))
 }
 
@@ -112,7 +106,7 @@ pub async fn remove(
     tokens: impl IntoIterator<Item = String>,
 ) -> Result<(), AgentError> {
     let path = format!("/members/{member}?force=true");
-    match by_any((host, port), trust, (Method::DELETE, &path, Bytes::new()), tokens, CALL_TIMEOUT).await {
+    match by_any((host, port), trust, Request { method: Method::DELETE, ..Request::get(&path) }, tokens, CALL_TIMEOUT).await {
         Err(AgentError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(()),
         done => done.map(drop),
     }
@@ -130,13 +124,14 @@ pub async fn change(
     body: &Value,
     tokens: impl IntoIterator<Item = String>,
 ) -> Result<Value, AgentError> {
-    by_any((host, port), trust, (Method::POST, path, Bytes::from(body.to_string())), tokens, CHANGE_TIMEOUT).await
+    by_any((host, port), trust, Request { method: Method::POST, path, token: None, body: Some(body) }, tokens, CHANGE_TIMEOUT)
+        .await
 }
 
 async fn by_any(
     (host, port): (IpAddr, u16),
     trust: &Trust,
-    request: (Method, &str, Bytes),
+    request: Request<'_>,
     tokens: impl IntoIterator<Item = String>,
     limit: Duration,
 ) -> Result<Value, AgentError> {
@@ -145,7 +140,8 @@ async fn by_any(
     }
     let mut last = Err(refused(host, StatusCode::UNAUTHORIZED, b"there is no token"));
     for token in tokens {
-        let (status, body) = ask((host, port), trust, request.clone(), Some(&token), limit).await?;
+        let Reply { status, body, .. } =
+            ask((host, port), trust, Request { token: Some(&token), ..request.clone() }, limit).await?;
         if status.is_success() {
             return Ok(serde_json::from_slice(&body).unwrap_or_default());
         }
@@ -166,35 +162,13 @@ fn refused(host: IpAddr, status: StatusCode, body: &[u8]) -> AgentError {
     AgentError::Refused { address: host.to_string(), status, text }
 }
 
-async fn ask(
-    address: (IpAddr, u16),
-    trust: &Trust,
-    (method, path, body): (Method, &str, Bytes),
-    token: Option<&str>,
-    limit: Duration,
-) -> Result<(StatusCode, Bytes), AgentError> {
+async fn ask(address: (IpAddr, u16), trust: &Trust, request: Request<'_>, limit: Duration) -> Result<Reply, AgentError> {
     let address = std::net::SocketAddr::from(address);
     let broken = |why: &dyn std::fmt::Display| AgentError::Broken { address: address.to_string(), why: why.to_string() };
-    let mut request =
-        Request::builder().method(method).uri(path).header("host", address.to_string()).header("connection", "close");
-    if let Some(token) = token {
-        request = request.header("authorization", format!("Bearer {token}"));
-    }
-    let request = request.body(Full::new(body)).map_err(|error| broken(&error))?;
     let conversation = async {
-        let stream = TcpStream::connect(address).await.map_err(|error| broken(&error))?;
-        let stream = trust.connector().connect(ServerName::from(address.ip()), stream).await.map_err(|error| broken(&error))?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| broken(&error))?;
-        let driver = tokio::spawn(connection);
-        let answer = async {
-            let response = sender.send_request(request).await.map_err(|error| broken(&error))?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), ANSWER_MAX).collect().await.map_err(|error| broken(&error))?;
-            Ok((status, body.to_bytes()))
-        };
-        let answer = answer.await;
-        driver.abort();
-        answer
+        let tls = (trust.connector().clone(), ServerName::from(address.ip()));
+        let connection = Connection::open(address, Some(tls)).await.map_err(|error| broken(&error))?;
+        connection.send(&address.to_string(), request).await.map_err(|error| broken(&error))
     };
     timeout(limit, conversation).await.unwrap_or_else(|_| Err(AgentError::Timeout(address.to_string())))
 }

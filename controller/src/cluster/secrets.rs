@@ -52,7 +52,7 @@ impl Tokens {
 
     fn after(&self, changes: u32, namespace: &str, cluster: &ClusterName) -> String {
         let text = if changes == 0 { format!("{namespace}/{cluster}") } else { format!("{namespace}/{cluster}/{changes}") };
-        hmac::sign(&self.key, text.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(hmac::sign(&self.key, text.as_bytes()))
     }
 }
 

@@ -68,7 +68,7 @@ pub fn name(database: &str) -> String {
 /// A password's name for whoever knows it.
 #[must_use]
 pub fn print(password: &str) -> String {
-    digest(&SHA256, password.as_bytes()).as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&digest(&SHA256, password.as_bytes()).as_ref()[..8])
 }
 
 // === impl Account ===

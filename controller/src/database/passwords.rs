@@ -97,8 +97,8 @@ fn keep(asked: &str) -> Result<u64, String> {
     if text == NOW {
         return Ok(0);
     }
-    let time = text.parse::<SignedDuration>().ok().filter(|time| time.is_positive() && *time <= LONGEST);
-    let seconds = time.and_then(|time| u64::try_from(time.as_secs()).ok()).filter(|seconds| *seconds > 0);
+    let time = regent_sys::duration::parse(text).filter(|time| *time <= LONGEST.unsigned_abs());
+    let seconds = time.map(|time| time.as_secs()).filter(|seconds| *seconds > 0);
     seconds.ok_or_else(|| format!("refused: '{text}' is no time: say how long the old passwords stay good, as in 24h, or now"))
 }
 

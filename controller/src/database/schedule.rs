@@ -79,13 +79,7 @@ fn wish(database: &Database, plan: &Snapshots, now: Timestamp) -> Object {
 
 impl Snapshots {
     fn pause(&self) -> SignedDuration {
-        let (number, unit) = self.every.split_at(self.every.len().saturating_sub(1));
-        let minutes = match unit {
-            "d" => 24 * 60,
-            "h" => 60,
-            _ => 1,
-        };
-        SignedDuration::from_mins(number.parse::<i64>().unwrap_or(0).saturating_mul(minutes)).max(LEAST)
+        regent_sys::duration::parse(&self.every).and_then(|every| every.try_into().ok()).unwrap_or(LEAST).max(LEAST)
     }
 }
 

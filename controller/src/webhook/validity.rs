@@ -1,13 +1,6 @@
-//! When a certificate ends, read from its DER: the one field that is needed, without a parser of the rest.
+//! The validity period of a certificate.
 
 use jiff::Timestamp;
-use jiff::civil::DateTime;
-use jiff::tz::TimeZone;
-
-const SEQUENCE: u8 = 0x30;
-const VERSION: u8 = 0xa0;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
 
 /// From when to when a certificate is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,19 +17,10 @@ impl Validity {
     /// Reads a certificate in DER; `None` if it is none.
     #[must_use]
     pub fn of(der: &[u8]) -> Option<Self> {
-        let (certificate, _) = element(der, SEQUENCE)?;
-        let (mut rest, _) = element(certificate, SEQUENCE)?;
-        if rest.first() == Some(&VERSION) {
-            rest = skip(rest)?;
-        }
-        // Serial number, signature algorithm, issuer.
-        for _ in 0..3 {
-            rest = skip(rest)?;
-        }
-        let (validity, _) = element(rest, SEQUENCE)?;
-        let (begin, after) = time(validity)?;
-        let (end, _) = time(after)?;
-        Some(Self { begin, end })
+        let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+        let validity = certificate.validity();
+        let [begin, end] = [validity.not_before, validity.not_after].map(|time| Timestamp::from_second(time.timestamp()).ok());
+        Some(Self { begin: begin?, end: end? })
     }
 
     /// How much of the whole is left at `now`, 0 to 1.
@@ -48,43 +32,6 @@ impl Validity {
         let part = left as f64 / whole as f64;
         part
     }
-}
-
-/// Content and what follows of an element with `tag`.
-fn element(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
-    let (found, rest) = der.split_first()?;
-    let (length, rest) = length(rest)?;
-    (*found == tag && rest.len() >= length).then(|| rest.split_at(length))
-}
-
-fn skip(der: &[u8]) -> Option<&[u8]> {
-    let (_, rest) = der.split_first()?;
-    let (length, rest) = length(rest)?;
-    rest.get(length..)
-}
-
-fn length(der: &[u8]) -> Option<(usize, &[u8])> {
-    let (first, rest) = der.split_first()?;
-    if *first < 0x80 {
-        return Some((usize::from(*first), rest));
-    }
-    let count = usize::from(first & 0x7f);
-    let bytes = rest.get(..count).filter(|bytes| !bytes.is_empty() && bytes.len() <= 4)?;
-    Some((bytes.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)), &rest[count..]))
-}
-
-fn time(der: &[u8]) -> Option<(Timestamp, &[u8])> {
-    let tag = *der.first().filter(|tag| **tag == UTC_TIME || **tag == GENERALIZED_TIME)?;
-    let (content, rest) = element(der, tag)?;
-    let text = std::str::from_utf8(content).ok()?.strip_suffix('Z')?;
-    // Two digits of a year mean 1950 to 2049.
-    let century = match (tag, text.get(..2)?) {
-        (UTC_TIME, year) if year < "50" => "20",
-        (UTC_TIME, _) => "19",
-        _ => "",
-    };
-    let when = DateTime::strptime("%Y%m%d%H%M%S", format!("{century}{text}")).ok()?;
-    Some((when.to_zoned(TimeZone::UTC).ok()?.timestamp(), rest))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! What single events of a binary log say.
 
 use regent_core::position::{GtidSet, Position};
+use regent_logformat::binlog::{self, uuid};
 
 use super::{Gtid, HEADER};
 
@@ -9,18 +10,7 @@ const NUMBER_MAX: u64 = i64::MAX.unsigned_abs();
 
 /// `bytes` bytes, little endian.
 pub(super) fn number(event: &[u8], at: usize, bytes: usize) -> Option<u64> {
-    Some(event.get(at..at + bytes)?.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte)))
-}
-
-pub(super) fn uuid(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(36);
-    for (index, byte) in bytes.iter().enumerate() {
-        if matches!(index, 4 | 6 | 8 | 10) {
-            text.push('-');
-        }
-        text.push_str(&format!("{byte:02x}"));
-    }
-    text
+    event.get(at..at + bytes).map(binlog::number)
 }
 
 /// Flags (1 byte), source (16), number (8), logical clock (17), time of commit here (7). The highest bit of that says that the time at

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::events::number;
 use super::scheduled::{self, IsDisabled};
-use super::{HEADER, MAGIC, directories, kind};
+use super::{HEADER, Header, MAGIC, directories, kind};
 
 static CRC: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISO_HDLC);
 
@@ -25,10 +25,12 @@ fn visit(path: &Path, mut visitor: impl FnMut(&[u8], &mut [u8]) -> bool) -> io::
     let (mut reader, mut offset) = (BufReader::new(&file), MAGIC.len() as u64);
     reader.seek_relative(offset.cast_signed())?;
     while !reader.fill_buf()?.is_empty() {
-        let mut event = vec![0; HEADER];
-        reader.read_exact(&mut event)?;
-        let body = number(&event, 9, 4).and_then(|size| size.checked_sub(HEADER as u64)).ok_or(io::ErrorKind::InvalidData)?;
-        if event[4] == kind::QUERY {
+        let mut bytes = [0; HEADER];
+        reader.read_exact(&mut bytes)?;
+        let header = Header::parse(&bytes);
+        let body = header.length.checked_sub(HEADER as u64).ok_or(io::ErrorKind::InvalidData)?;
+        if header.kind == kind::QUERY {
+            let mut event = bytes.to_vec();
             reader.by_ref().take(body).read_to_end(&mut event)?;
             if edit(&mut event, &mut visitor).is_some() {
                 file.write_all_at(&event, offset)?;

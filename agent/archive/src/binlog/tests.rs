@@ -1,6 +1,6 @@
 use super::events::tests::{event, gtid};
-use super::events::uuid;
 use super::*;
+use regent_logformat::binlog::uuid;
 
 fn log() -> Vec<u8> {
     let mut previous = 1_u64.to_le_bytes().to_vec();

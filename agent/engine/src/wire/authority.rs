@@ -12,6 +12,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType, date_time_ymd,
 };
+use regent_sys::file::write_private;
 
 use super::Certificate;
 use crate::config::Secret;
@@ -43,7 +44,7 @@ impl Authority {
             Err(error) => return Err(error),
         }
         let text = make().map_err(io::Error::other)?;
-        write(file, &text)?;
+        write_private(file, &text)?;
         Self::read(&text).map_err(io::Error::other)
     }
 
@@ -123,16 +124,6 @@ fn params(name: &str, lives: Duration) -> CertificateParams {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs((now + lives).as_secs());
     params
-}
-
-/// As a whole: half a CA is none.
-pub(super) fn write(file: &Path, text: &str) -> io::Result<()> {
-    let part = file.with_extension("part");
-    let _left = fs::remove_file(&part);
-    let mut new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;
-    new.write_all(text.as_bytes())?;
-    new.sync_all()?;
-    fs::rename(&part, file)
 }
 
 #[cfg(test)]

@@ -11,10 +11,11 @@ use std::path::Path;
 use std::{fs, io};
 
 use rcgen::SubjectPublicKeyInfo;
+use regent_sys::file::write_private;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::authority::{ca_params, make_ca, write};
+use super::authority::{ca_params, make_ca};
 use super::shown::text;
 use super::verifier::vouches;
 use super::{Authority, Certificate, Shown};
@@ -66,8 +67,7 @@ impl DatabaseCa {
     /// # Errors
     /// The file cannot be written.
     pub fn save(&self, directory: &Path) -> io::Result<()> {
-        write(&directory.join(FILE), self.pem.reveal())?;
-        fs::File::open(directory)?.sync_all()
+        write_private(&directory.join(FILE), self.pem.reveal())
     }
 
     /// Key and certificate, for another member.

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use regent_core::EngineKind;
 use regent_engine::Secret;
+use regent_sys::file::write_private;
 
 use super::Environment;
 use super::reader::Reader;
-use crate::kubernetes::write_private;
 
 /// Who and what is made with the first database, as the image's own variables name it.
 #[derive(Clone, Debug, Default)]
@@ -121,7 +121,7 @@ impl Environment {
             Some(Password::Text(password)) => {
                 let path = self.socket.with_file_name(name);
                 // The end of the line is not read. One of the password's own is: clients of the same Secret have it too.
-                let written = write_private(&path, &format!("{}\n", password.reveal()));
+                let written = write_private(&path, &format!("{}\n", password.reveal())).map(|()| path.clone());
                 written.map(Some).map_err(|error| anyhow::anyhow!("cannot write {}: {error}", path.display()))
             }
         }

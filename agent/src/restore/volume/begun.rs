@@ -9,11 +9,10 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use regent_core::Position;
+use regent_sys::file::{with_suffix, write_private};
 use serde::{Deserialize, Serialize};
 
 use crate::marks::{self, Mark};
-use crate::record_file::replace;
-use crate::restore::beside;
 
 /// In the agent's folder. It stays: another snapshot's counts for nothing.
 const FILE: &str = "volume.json";
@@ -41,7 +40,7 @@ impl Begun {
     /// # Errors
     /// The copy was not made at one instant: nothing was changed. Or a file cannot be written or removed: to be repeated.
     pub(super) fn with(data: &Path, home: &Path, id: &str) -> anyhow::Result<Option<Self>> {
-        let unfinished = beside(data, UNFINISHED);
+        let unfinished = with_suffix(data, UNFINISHED);
         let mut begun = match Self::read(home).filter(|begun| begun.mark.id == id) {
             Some(begun) if begun.cleared && !unfinished.exists() => return Ok(None),
             Some(begun) => begun,
@@ -74,7 +73,7 @@ impl Begun {
 
     fn write(&self, home: &Path) -> anyhow::Result<()> {
         let path = home.join(FILE);
-        let written = serde_json::to_vec(self).map_err(std::io::Error::from).and_then(|text| replace(&path, &text));
+        let written = serde_json::to_vec(self).map_err(std::io::Error::from).and_then(|text| write_private(&path, &text));
         written.with_context(|| format!("cannot write {}", path.display()))
     }
 }

@@ -10,10 +10,11 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use anyhow::Context as _;
+use regent_sys::file::with_suffix;
 
 use crate::folder::COPIED;
 use crate::marks;
-use crate::restore::{aside, beside};
+use crate::restore::aside;
 
 /// Makes `folder` new, unless that was done already, or `data` are no fresh copy by snapshot `id`.
 ///
@@ -25,7 +26,7 @@ pub(super) fn renew(folder: &Path, data: &Path, id: &str) -> anyhow::Result<()> 
         println!("Nothing is done: the agent's folder is this cluster's.");
         return Ok(());
     }
-    let (old, new) = (beside(folder, &format!(".{id}")), beside(folder, ".new"));
+    let (old, new) = (with_suffix(folder, &format!(".{id}")), with_suffix(folder, ".new"));
     if old.exists() {
         // An attempt was interrupted, and somebody may have made an empty one.
         aside::remove(folder)?;

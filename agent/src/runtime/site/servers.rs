@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use hyper::Method;
 use regent_core::message::ServerStatus;
 use regent_core::state::Beginnings;
 use regent_core::view::SiteView;
@@ -137,7 +136,7 @@ impl Site {
 
     async fn ask_each(&self) -> Vec<Result<SiteView, String>> {
         let asked = self.api.iter().map(|api| async move {
-            let told = timeout(ANSWERS, self.ask(api, Method::GET, "/site", None)).await.map_err(|_| "no answer".to_owned())?;
+            let told = timeout(ANSWERS, self.get(api, "/site")).await.map_err(|_| "no answer".to_owned())?;
             told.and_then(|told| Ok(serde_json::from_value::<SiteView>(told)?)).map_err(|error| format!("{error:#}"))
         });
         futures_util::future::join_all(asked).await

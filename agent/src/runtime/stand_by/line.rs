@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
 
 use regent_core::line::Line;
-
-use crate::record_file::replace;
+use regent_sys::file::write_private;
 
 /// The file, and what stands in it.
 pub(super) struct LineFile {
@@ -34,7 +33,7 @@ impl LineFile {
         }
         let (path, text) = (self.path.clone(), serde_json::to_vec(&line).unwrap_or_default());
         // A disk that hangs holds up nothing but this task.
-        match tokio::task::spawn_blocking(move || replace(&path, &text)).await {
+        match tokio::task::spawn_blocking(move || write_private(&path, &text)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, path = %self.path.display(), "Whose data these are was not written"),
             Err(error) => tracing::warn!(%error, "Whose data these are was not written"),

@@ -4,9 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use regent_core::verify::{Difference, Place, Unproven};
+use regent_sys::file::write_private;
 use serde::{Deserialize, Serialize};
-
-use crate::record_file::replace;
 
 /// What is kept over a restart.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -44,7 +43,7 @@ impl KeptFile {
     pub(super) async fn write(&self, kept: &Kept) {
         let (path, text) = (self.0.clone(), serde_json::to_vec(kept).unwrap_or_default());
         // A disk that hangs holds up nothing but this task.
-        let written = tokio::task::spawn_blocking(move || replace(&path, &text)).await;
+        let written = tokio::task::spawn_blocking(move || write_private(&path, &text)).await;
         if let Ok(Err(error)) = written {
             tracing::warn!(%error, path = %self.0.display(), "How far the comparison is was not written");
         }

@@ -6,6 +6,7 @@ use std::path::Path;
 use super::{Event, Meaning, Surplus, number, read};
 use crate::error::Error;
 use crate::files::remove;
+use regent_logformat::binlog::uuid;
 
 /// Begins a transaction: flags 1, server 16, number 8 bytes, and more.
 const GTID: u8 = 33;
@@ -32,7 +33,7 @@ pub fn cut(data_dir: &Path, held: &str) -> Result<u64, Error> {
 
 fn meaning(event: &Event<'_>, own: &str, held: &Held) -> Meaning {
     match (event.kind, event.body.get(1..17), event.body.get(17..25)) {
-        (GTID, Some(server), Some(its)) if name(server) == own && !held.has(own, number(its)) => Meaning::Goes,
+        (GTID, Some(server), Some(its)) if uuid(server) == own && !held.has(own, number(its)) => Meaning::Goes,
         (GTID, Some(_), Some(_)) => Meaning::Stays,
         (kind, ..) if kind == GTID || OTHERS.contains(&kind) => Meaning::Refuses,
         _ => Meaning::Nothing,
@@ -43,12 +44,6 @@ fn meaning(event: &Event<'_>, own: &str, held: &Held) -> Meaning {
 fn own_name(data_dir: &Path) -> Result<Option<String>, Error> {
     let text = read(&data_dir.join("auto.cnf"))?.unwrap_or_default();
     Ok(text.lines().find_map(|line| line.strip_prefix("server-uuid=")).map(|name| name.trim().to_ascii_lowercase()))
-}
-
-/// Sixteen bytes as the server writes them.
-fn name(bytes: &[u8]) -> String {
-    let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")
 }
 
 // === impl Held ===
@@ -103,10 +98,10 @@ mod tests {
     fn a_log_ends_before_the_first_transaction_that_the_successor_lacks() {
         let log = [transaction(1, 6), transaction(1, 7), transaction(1, 8)];
         let one = log[0].len();
-        assert_eq!(after(1, &log, &format!("{OWN}:1-6,{}:1", name(&[9; 16]))), (2, one));
+        assert_eq!(after(1, &log, &format!("{OWN}:1-6,{}:1", uuid(&[9; 16]))), (2, one));
         assert_eq!(after(1, &log, &format!("{OWN}:1-8")), (0, 3 * one), "it has them all");
         assert_eq!(after(0, &log, &format!("{OWN}:1-6")), (0, 3 * one), "closed in order: they are committed");
-        assert_eq!(after(1, &log, &format!("{}:1-9", name(&[9; 16]))), (0, 3 * one), "not its successor");
+        assert_eq!(after(1, &log, &format!("{}:1-9", uuid(&[9; 16]))), (0, 3 * one), "not its successor");
     }
 
     #[test]

@@ -1,0 +1,3 @@
+//! The servers' log formats, as far as both the supervisor and the archiver read them. No I/O.
+
+pub mod binlog;
