@@ -9,7 +9,6 @@ use hyper::Uri;
 use regent_client::{Connection, Request, StatusCode};
 use regent_controller::inject::{KNOWN, first_pod, inject as decide};
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::args::InjectArgs;

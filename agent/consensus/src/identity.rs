@@ -5,7 +5,6 @@
 //! member was taken in; a directory of another member or cluster, or one whose log is gone, is refused. Until it was taken in
 //! a member answers no vote and keeps no entry: an emptied directory takes part in nothing.
 
-use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};

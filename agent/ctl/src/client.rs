@@ -8,10 +8,7 @@ use regent_core::view::ClusterView;
 use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 
 use crate::connection::{Address, Connection};
 use crate::failure::Failure;

@@ -1,8 +1,7 @@
 //! New passwords for Regent's own accounts. Who has the files begins a change; the members do the rest, and say how far they are.
 
-use std::fs::{self, OpenOptions, Permissions};
+use std::fs::{self};
 use std::io::Write as _;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use rand::Rng as _;

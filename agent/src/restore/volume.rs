@@ -26,13 +26,14 @@ use regent_engine::alone::Handover;
 use regent_engine::{Alone, EngineError, Fault, Renewal, Secret};
 use regent_kube::Happening;
 use regent_supervisor::protocol::{Ask, Job};
+use regent_sys::file::with_suffix;
 use tokio::time::{sleep, timeout};
 
 use super::aside::remove;
 use super::replay::{self, Interrupted, Restored};
 use super::target::check_version;
 use super::told::Teller;
-use super::{StoreArgs, WishArgs, alone, beside, made, modest};
+use super::{StoreArgs, WishArgs, alone, made, modest};
 use crate::clock;
 use crate::config::Config;
 use crate::kubernetes;
@@ -190,7 +191,7 @@ async fn fill(args: &Args, config: &Config, server: &Private, mut begun: Begun, 
     let place = Place::open(&store, cluster, args.founding.as_deref().unwrap_or(&begun.mark.founding));
     let plan = place.catalogue().await?.go_on(copy.base(&begun.mark)?, &wish)?;
     let teller = Teller::new("bringing the log back");
-    let folder = beside(data, ".log");
+    let folder = with_suffix(data, ".log");
     remove(&folder)?;
     room::see(data, plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum())?;
     let log = place.fetch_log(&plan, &folder, &|progress| teller.tell(progress)).await?;

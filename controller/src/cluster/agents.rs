@@ -8,7 +8,6 @@ use regent_core::backup::{BackupStatus, RestoreStatus};
 use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::members::View;

@@ -1,9 +1,8 @@
 //! A member's own little CA, for the certificate of its database server alone. Its key never leaves the member; others are told the
 //! certificate, and believe it at this member's address only. [`super::DatabaseCa`] cross-signs it for clients.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs::{self};
+use std::io::{self};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
