@@ -56,3 +56,11 @@ fn every_link_in_the_manual_leads_somewhere() {
     }
     assert!(broken.is_empty(), "links that lead nowhere:\n{}", broken.join("\n"));
 }
+
+#[test]
+fn the_manual_lists_every_reason_code() {
+    let row = |(reason, meaning, next): &(regent_core::Reason, _, _)| format!("| `{}` | {meaning} | {next} |\n", reason.code());
+    let table: String = regent_core::Reason::CATALOG.iter().map(row).collect::<BTreeSet<_>>().into_iter().collect();
+    let page = fs::read_to_string(root().join("docs/troubleshoot/reason-codes.md")).expect("the page");
+    assert!(page.ends_with(&format!("--- |\n{table}")), "reason-codes.md must end with:\n{table}");
+}

@@ -6,6 +6,7 @@ use std::time::Duration;
 use hyper::body::{Body, Bytes};
 use hyper::{Method, Request, StatusCode};
 use regent_core::EngineKind;
+use regent_core::Reason;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -242,7 +243,9 @@ impl Handler {
 fn act_error(error: &ActError) -> Reply {
     let status = match error {
         ActError::Conflict(_) => StatusCode::CONFLICT,
-        ActError::NotReady(reason) => return json_reply(StatusCode::CONFLICT, &json!({ "error": reason, "retry": true })),
+        ActError::NotReady(reason) => {
+            return json_reply(StatusCode::CONFLICT, &json!({ "error": reason, "code": Reason::NotReady.code(), "retry": true }));
+        }
         ActError::Invalid(_) => StatusCode::UNPROCESSABLE_ENTITY,
         ActError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
         ActError::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,

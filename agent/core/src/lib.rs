@@ -24,6 +24,7 @@ macro_rules! invariant {
 
 pub mod backup;
 pub mod capture;
+pub mod compat;
 pub mod coordinator;
 pub mod counts;
 pub mod ids;
@@ -36,6 +37,7 @@ pub mod message;
 pub mod pace;
 pub mod position;
 pub mod preflight;
+pub mod reason;
 pub mod server_settings;
 pub mod server_tls;
 pub mod settings;
@@ -47,6 +49,7 @@ pub mod view;
 
 pub use ids::{Ballot, EngineKind, Epoch, MemberId, Nonce};
 pub use position::Position;
+pub use reason::Reason;
 pub use server_tls::ServerTls;
 pub use settings::Settings;
 pub use state::ClusterState;

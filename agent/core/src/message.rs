@@ -18,7 +18,6 @@ use serde::{Deserialize, Serialize};
 
 pub use join::{Join, JoinReply};
 pub use news::{Announce, Notice, NoticeKind};
-pub(crate) use news::{STALLED, UNHEALTHY};
 pub use order::{Answer, FrozenAnswer, Order, Unfit};
 pub use renew::{PeerSummary, Renew, RenewReply};
 pub use report::{LastWritable, Memory, Receiver, Report, Role, ServerStatus};

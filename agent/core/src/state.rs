@@ -21,8 +21,8 @@ pub use members::LEFT_OUT;
 pub use outside::{HandedOver, taken_over};
 pub use restoring::{Before, Restoring};
 
+use crate::Reason;
 use crate::ids::{EngineKind, Epoch, MemberId};
-use crate::message::UNHEALTHY;
 use crate::position::Position;
 use crate::settings::{Durability, Settings};
 
@@ -395,7 +395,7 @@ impl ClusterState {
             let new = in_vain > 0 && age <= budget * NEW + patience;
             return if new { patience } else { budget };
         }
-        let in_vain = self.history.iter().rev().take_while(|entry| entry.why.starts_with(UNHEALTHY)).count();
+        let in_vain = self.history.iter().rev().take_while(|entry| Reason::ServerUnhealthy.is_in(&entry.why)).count();
         budget * (4 << in_vain.min(2))
     }
 

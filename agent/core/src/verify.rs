@@ -249,7 +249,9 @@ impl VerifyView {
     /// What a person must know of a difference; empty where there is none.
     #[must_use]
     pub fn trouble(&self) -> String {
-        let words = |found: &Difference| format!("{} differs from the primary's: {}", found.table, found.then);
+        let words = |found: &Difference| {
+            crate::Reason::DataMismatch.tag(format!("{} differs from the primary's: {}", found.table, found.then))
+        };
         self.differences.first().map(words).unwrap_or_default()
     }
 

@@ -4,7 +4,7 @@ use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
 use regent_client::Method;
-use regent_core::logical::NOTHING_TO_TAKE;
+use regent_core::Reason;
 use regent_core::state::{AppointReason, HistoryEntry, Outcome};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{EngineKind, MemberId};
@@ -125,7 +125,7 @@ async fn until_possible(client: &Client, change: &Change) -> Result<(), Failure>
     loop {
         match client.change(Method::POST, TAKE_OVER.1, &body).await {
             Ok(_) => return Ok(()),
-            Err(Failure::Refused(why)) if !why.contains(NOTHING_TO_TAKE) => {
+            Err(Failure::Refused(why)) if !Reason::NotAStandby.is_in(&why) => {
                 if why != told {
                     eprintln!("waiting: {why}");
                     told = why;

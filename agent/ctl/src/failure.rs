@@ -1,5 +1,7 @@
 //! What can go wrong, with an exit code each.
 
+use regent_core::Reason;
+
 /// A failed command. The message is for people and says what to do.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
@@ -26,6 +28,19 @@ pub(crate) enum Failure {
 // === impl Failure ===
 
 impl Failure {
+    /// The message with its reason code.
+    pub(crate) fn tagged(&self) -> String {
+        let (reason, message) = match self {
+            Self::Refused(message) => (Reason::RequestRefused, message),
+            Self::NotReady(message) => (Reason::NotReady, message),
+            Self::Usage(message) => (Reason::InvalidRequest, message),
+            Self::Unreachable(message) => (Reason::Unavailable, message),
+            Self::Denied(message) => (Reason::AccessDenied, message),
+            Self::Unknown(message) => (Reason::OutcomeUnknown, message),
+        };
+        if Reason::of(message).is_some() { message.clone() } else { reason.tag(message) }
+    }
+
     /// Exit code, as `--help` lists them.
     pub(crate) fn code(&self) -> u8 {
         match self {

@@ -75,7 +75,7 @@ fn main() -> ExitCode {
 }
 
 fn report(failure: &Failure, source: Option<&String>) -> ExitCode {
-    eprintln!("regentctl: {failure}");
+    eprintln!("regentctl: {}", failure.tagged());
     if let Some(source) = source {
         eprintln!("regentctl: {source}");
     }

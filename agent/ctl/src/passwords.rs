@@ -6,6 +6,7 @@ use std::path::Path;
 
 use rand::Rng as _;
 use rand::distr::Alphanumeric;
+use regent_core::Reason;
 use serde_json::json;
 
 use crate::args::{NewPasswords, Output};
@@ -20,13 +21,12 @@ const LENGTH: usize = 32;
 const END: &str = "-aA1";
 /// A former password is kept for members that were away.
 const KEPT: usize = 4;
-/// How the members' own words about a change begin.
-const UNDER_WAY: &str = "new passwords";
 
 /// Puts a new password before those that are there.
 pub(crate) async fn rotate(client: &Client, wish: &NewPasswords, output: Output) -> Result<(), Failure> {
     let view = client.cluster().await?;
-    let waits = view.members.iter().flat_map(|member| &member.warnings).find(|words| words.starts_with(UNDER_WAY));
+    let waits =
+        view.members.iter().flat_map(|member| &member.warnings).find(|words| Reason::PasswordRotationPending.is_in(words));
     if let Some(waits) = waits {
         return Err(Failure::Refused(format!("the last change has not ended: {waits}")));
     }

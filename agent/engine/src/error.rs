@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use regent_core::Reason;
+
 /// A failed call: what was tried, what went wrong, in the server's words where it has any.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineError {
@@ -95,6 +97,28 @@ impl Fault {
         }
     }
 
+    /// The reason code of a fault that needs an operator.
+    #[must_use]
+    pub fn reason(self) -> Option<Reason> {
+        Some(match self {
+            Self::TooManyConnections => Reason::TooManyConnections,
+            Self::Denied => Reason::LoginFailed,
+            Self::DiskFull => Reason::DiskFull,
+            Self::DiskFailed => Reason::DiskFailed,
+            Self::Locked => Reason::ServerLocked,
+            Self::Wraparound => Reason::XidWraparound,
+            Self::Collation => Reason::CollationChanged,
+            Self::SettingsFile => Reason::ServerConfigInvalid,
+            Self::CrashUnsafe => Reason::TablesNotCrashSafe,
+            Self::SystemTables => Reason::SystemTablesOutdated,
+            Self::Archive => Reason::WalArchiveFailing,
+            Self::Reader => Reason::CdcConsumerInactive,
+            Self::Rules => Reason::ClientRulesInvalid,
+            Self::Missing => Reason::ProgramMissing,
+            _ => return None,
+        })
+    }
+
     /// The word used in metrics.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -133,6 +157,11 @@ impl EngineError {
         Self { detail: format!("{object}: {}", self.detail), ..self }
     }
 
+    /// The SQLSTATE of a PostgreSQL error. It ends the detail, because a new field would break released struct literals.
+    pub(crate) fn sqlstate(&self) -> Option<&str> {
+        Some(self.detail.strip_suffix(')')?.rsplit_once('(')?.1).filter(|code| code.len() == 5)
+    }
+
     pub(crate) fn unsupported(doing: &'static str) -> Self {
         Self::new(doing, Fault::Refused, "this engine does not support it")
     }
@@ -150,7 +179,8 @@ impl fmt::Display for EngineError {
         if !self.detail.is_empty() {
             write!(f, ": {}", self.detail)?;
         }
-        self.fault.remedy().map_or(Ok(()), |remedy| write!(f, "; {remedy}"))
+        self.fault.remedy().map_or(Ok(()), |remedy| write!(f, "; {remedy}"))?;
+        self.fault.reason().map_or(Ok(()), |reason| f.write_str(&reason.tag("")))
     }
 }
 

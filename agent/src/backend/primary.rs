@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use regent_api::{ActError, Backend as _};
+use regent_core::Reason;
 use regent_core::logical::NOTHING_TO_TAKE;
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::state::Command;
@@ -69,7 +70,7 @@ impl AgentBackend {
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
         match (state.stands_by(), take_over) {
             (true, false) => Err(ActError::Conflict(STANDS_BY.to_owned())),
-            (false, true) => Err(ActError::Conflict(NOTHING_TO_TAKE.to_owned())),
+            (false, true) => Err(ActError::Conflict(Reason::NotAStandby.tag(NOTHING_TO_TAKE))),
             _ => Ok(state.epoch),
         }
     }

@@ -1,5 +1,6 @@
 //! Which line of an ended server's output says why it ended, and what to do where that is plain.
 
+use regent_core::Reason;
 use regent_core::versions::DATA_OF_NEWER;
 
 /// What stands in the way of a start. PostgreSQL tells of a taken port on a mere `LOG` line, before the `FATAL` one.
@@ -42,17 +43,17 @@ pub(crate) fn of(tail: &str, starting: bool, ports: &str) -> String {
 }
 
 /// Why the server will never start on these data, so that only a copy helps; and whether another server would.
-pub(super) fn unusable(tail: &str) -> Option<(&'static str, bool)> {
+pub(super) fn unusable(tail: &str) -> Option<(String, bool)> {
     let says = |words: &[&str]| words.iter().all(|word| tail.contains(word));
     // A backup taken from a replica of one's own (MDEV-36025), or a lost binlog.
     if says(&["prepared transactions!", "--tc-heuristic-recover"]) {
-        return Some(("it has prepared transactions and no binlog that decides them", false));
+        return Some(("it has prepared transactions and no binlog that decides them".to_owned(), false));
     }
     if NEWER.iter().any(|words| tail.contains(words)) {
-        return Some((DATA_OF_NEWER, true));
+        return Some((Reason::DataTooNew.tag(DATA_OF_NEWER), true));
     }
     let emptied = GONE.iter().any(|words| says(words));
-    emptied.then_some(("files of the database are missing from the data directory", false))
+    emptied.then(|| ("files of the database are missing from the data directory".to_owned(), false))
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ impl Listener {
         }
         self.tell(Input::Exited { reason }).await;
         if let Some((why, may_wait)) = last_words::unusable(&exited.tail).filter(|_| starting) {
-            self.tell(Input::Unusable { reason: why.to_owned(), may_wait }).await;
+            self.tell(Input::Unusable { reason: why, may_wait }).await;
         }
     }
 

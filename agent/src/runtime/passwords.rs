@@ -14,6 +14,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use regent_consensus::CallError;
 use regent_core::ClusterState;
+use regent_core::Reason;
+use regent_core::compat::NEW_PASSWORDS;
 use regent_core::member::Input;
 use regent_core::message::{Passwords, PeerReply, PeerRequest};
 use regent_engine::{Engine, EngineError, Secret, check_member, proof};
@@ -53,6 +55,10 @@ struct Keeper {
     anew: Option<Instant>,
 }
 
+fn pending(why: &str) -> String {
+    Reason::PasswordRotationPending.tag(format!("{NEW_PASSWORDS} {why}"))
+}
+
 /// Keeps the accounts as the files say.
 pub(super) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn Engine>, state: watch::Receiver<Arc<ClusterState>>) {
     let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));
@@ -60,7 +66,7 @@ pub(super) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn Engine>, state: watch:
     tokio::spawn(async move {
         loop {
             beat::rest(LOOK).await;
-            let words = keeper.turn().await.unwrap_or_else(|error| format!("new passwords are not in force yet: {error}"));
+            let words = keeper.turn().await.unwrap_or_else(|error| pending(&format!("are not in force yet: {error}")));
             keeper.shared.changing.say(words);
         }
     });
@@ -142,7 +148,7 @@ impl Keeper {
     async fn change(&mut self, own: &[Secret; 2], wanted: &[String; 2]) -> Result<String, EngineError> {
         let lacks = self.lacking(wanted, |has| has.knows, "has other ones in its password files").await;
         if !lacks.is_empty() {
-            return Ok(format!("new passwords wait for all members to have them: {}", lacks.join("; ")));
+            return Ok(pending(&format!("wait for all members to have them: {}", lacks.join("; "))));
         }
         self.engine.passwords().change([&wanted[0], &wanted[1]], SQL).await?;
         own[0].prefer(&wanted[0]);

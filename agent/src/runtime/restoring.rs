@@ -127,7 +127,6 @@ pub(crate) async fn ask(
         Err(ActError::Unavailable(_)) if *wish == RestoreWish::Done => "what was kept is being removed".to_owned(),
         said => said?,
     };
-    see_founding(&said, founding.as_deref())?;
     if dry_run || *wish == RestoreWish::Done {
         return Ok(json!({ "message": said }));
     }
@@ -142,14 +141,6 @@ pub(crate) async fn ask(
     let id = step.id.to_string();
     spawn(shared, step);
     Ok(json!({ "message": said, "result": "begun: GET /restore tells how far it is", "id": id }))
-}
-
-/// An older `regent archive` does not hear that a founding was named, and takes the cluster's own backups.
-fn see_founding(said: &str, founding: Option<&str>) -> Result<(), ActError> {
-    match founding.is_none_or(|founding| said.contains(&format!(" {founding}, "))) {
-        true => Ok(()),
-        false => Err(ActError::Conflict("restart `regent archive`: it is older than this agent".to_owned())),
-    }
 }
 
 pub(super) fn wanted(shared: &Shared, to: Option<RestoreWish>, dry_run: bool) -> Wanted {
@@ -414,17 +405,5 @@ impl Step {
         let path = shared.home.join(STEP);
         let written = serde_json::to_vec(self).map_err(std::io::Error::from).and_then(|text| write_private(&path, &text));
         written.map_err(|error| format!("cannot write {}: {error}", path.display()))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn other_backups_than_the_named_ones_are_not_taken() {
-        let said = "To be restored: everything that was archived\n  history  4f0c-1, since 2026-01-01T00:00:00Z";
-        let taken = [None, Some("4f0c-1"), Some("4f0c")].map(|founding| see_founding(said, founding).is_ok());
-        assert_eq!(taken, [true, true, false]);
     }
 }

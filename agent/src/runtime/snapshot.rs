@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use regent_core::Reason;
+use regent_core::compat::SILENT;
 use regent_core::member::Record;
 use regent_core::message::{Report, Role, ServerStatus};
 use regent_core::settings::DEFAULT_BACKLOG_MS;
@@ -118,7 +120,8 @@ impl Runtime {
                 let granted = coordinator.granted_left(now).filter(|_| state.names(id, state.epoch));
                 view.lease_ms = granted.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
                 if age > state.settings.silence() * 2 {
-                    view.why_not = format!("silent for {age_ms} ms; {}", view.why_not);
+                    view.why_not =
+                        format!("{}; {}", Reason::MemberUnreachable.tag(format!("{SILENT} for {age_ms} ms")), view.why_not);
                     view.writable = false;
                     view.estimated_failover_ms = None;
                 }
@@ -126,7 +129,7 @@ impl Runtime {
             }
             let unheard = |view: &&mut MemberView| view.age_ms.is_none() && coordinator.last_role(now, view.id).is_some();
             for view in members.values_mut().filter(unheard) {
-                view.why_not = format!("silent since {} leads", self.shared.me);
+                view.why_not = Reason::MemberUnreachable.tag(format!("{SILENT} since {} leads", self.shared.me));
             }
         } else if let Some(view) = self.leader_view.as_ref().filter(|_| !cut_off) {
             status.clone_from(&view.status);
@@ -354,7 +357,7 @@ fn why_not(report: &Report) -> String {
         "" if differs.is_empty() && report.draining => "draining: clients of the former primary are disconnected".to_owned(),
         "" => differs,
         // It says so itself: the member is to be copied.
-        trouble if differs.is_empty() || trouble.contains("differs from the primary's") => trouble.to_owned(),
+        trouble if differs.is_empty() || Reason::DataMismatch.is_in(trouble) => trouble.to_owned(),
         trouble => format!("{trouble}; {differs}"),
     }
 }

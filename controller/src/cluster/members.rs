@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use regent_core::Reason;
 use regent_core::view::VolumeView;
 use serde::Deserialize;
 
@@ -55,7 +56,7 @@ pub struct Member {
     pub volume: Option<VolumeView>,
 }
 
-/// How agents begin to say that a member is not heard.
+/// The state of a replica whose agent is unreachable.
 const SILENT: &str = "silent";
 
 /// What the label of a pod shall say.
@@ -109,7 +110,7 @@ impl View {
     /// Without the last words of replicas that nobody hears: agents tell those for as long as one is away.
     #[must_use]
     pub fn as_heard(mut self) -> Self {
-        let is_away = |member: &&mut Member| member.state == "streaming" && member.why_not.starts_with(SILENT);
+        let is_away = |member: &&mut Member| member.state == "streaming" && Reason::MemberUnreachable.is_in(&member.why_not);
         for member in self.members.iter_mut().filter(is_away) {
             SILENT.clone_into(&mut member.state);
         }

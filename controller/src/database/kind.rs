@@ -307,6 +307,9 @@ pub struct Switchover {
     /// Set while the switchover waits for a replica or a lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<SwitchoverWait>,
+    /// The pod that was primary when the switchover was requested. Set until another pod is primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
 }
 
 /// A switchover that the controller will request again.
@@ -316,6 +319,9 @@ pub struct SwitchoverWait {
     pub primary: String,
     /// The time of the first attempt.
     pub since: String,
+    /// What blocked the last attempt.
+    #[serde(default)]
+    pub blocker: String,
 }
 
 /// A restore in place that somebody has asked for.

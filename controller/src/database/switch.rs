@@ -9,12 +9,8 @@ use super::state::Seen;
 
 /// Annotation: the name of the pod that shall be primary, or `any`; behind a `/` anything that makes it another wish than the last one.
 pub const SWITCHOVER: &str = "regent.dev/switchover";
-/// What is said while the former primary is at it.
+/// Ends the status of a running switchover in release `2485ba03`, which has no field `from`.
 const HANDS_OVER: &str = " hands over";
-/// Precedes the blocker in the status.
-const WAITING: &str = "waiting, writes continue: ";
-/// Keeps the blocker visible during the next attempt. Attempts take up almost all of the wait.
-const LAST_BLOCKER: &str = "; last blocker: ";
 /// Whoever is best.
 const ANY: &str = "any";
 /// How long a switchover waits for a replica or a lock.
@@ -27,12 +23,13 @@ pub(super) fn step(database: &Database, seen: &Seen, now: Timestamp) -> (Option<
     let Some(asked) = annotations.and_then(|annotations| annotations.get(SWITCHOVER)) else {
         return (None, known.map(cancelled));
     };
-    let done = |says: &str| Some(Switchover { asked: asked.clone(), says: says.to_owned(), waiting: None });
+    let done = |says: &str| Some(Switchover { asked: asked.clone(), says: says.to_owned(), ..Switchover::default() });
     let primary = seen.view.as_ref().and_then(server);
     let mut progress = String::new();
     if let Some(wait) = waiting(database, asked) {
-        let blocker = known.as_ref().map_or("", |known| known.says.trim_start_matches(WAITING));
-        progress = format!("{LAST_BLOCKER}{blocker}");
+        let blocker = &wait.blocker;
+        // Attempts take up almost all of the wait, so the blocker stays visible during them.
+        progress = format!("; last blocker: {blocker}");
         if primary.is_some_and(|primary| primary != wait.primary) {
             return (None, done("refused: the primary changed while the switchover waited"));
         }
@@ -41,7 +38,7 @@ pub(super) fn step(database: &Database, seen: &Seen, now: Timestamp) -> (Option<
             return (None, done(&format!("refused: the switchover would stall writes: {blocker}")));
         }
     } else if let Some(told) = known.as_ref().filter(|known| known.asked == *asked) {
-        let former = told.says.split(LAST_BLOCKER).next().and_then(|says| says.strip_suffix(HANDS_OVER));
+        let former = told.from.as_deref().or_else(|| told.says.strip_suffix(HANDS_OVER));
         return match primary.filter(|primary| former.is_some_and(|former| former != *primary)) {
             Some(primary) => (None, done(&format!("{primary} is primary"))),
             None => (None, known),
@@ -62,14 +59,16 @@ pub(super) fn step(database: &Database, seen: &Seen, now: Timestamp) -> (Option<
         return (None, done(&format!("refused: {} has no member '{to}'; it has {}", name(database), members.join(", "))));
     }
     let to = (to != ANY).then(|| to.to_owned());
-    (Some(Step::HandOver { pod: primary.to_owned(), to }), done(&format!("{primary}{HANDS_OVER}{progress}")))
+    let running =
+        done(&format!("{primary} hands over{progress}")).map(|status| Switchover { from: Some(primary.to_owned()), ..status });
+    (Some(Step::HandOver { pod: primary.to_owned(), to }), running)
 }
 
 /// The status after the agent of `primary` has declined the request `asked` for now, because of `blocker`.
 pub(super) fn postponed(database: &Database, asked: String, primary: String, blocker: &str, now: Timestamp) -> Switchover {
     let since = waiting(database, &asked).and_then(|wait| wait.since.parse().ok()).unwrap_or(now);
-    let waiting = Some(SwitchoverWait { primary, since: since.to_string() });
-    Switchover { asked, says: format!("{WAITING}{blocker}"), waiting }
+    let waiting = Some(SwitchoverWait { primary, since: since.to_string(), blocker: blocker.to_owned() });
+    Switchover { asked, says: format!("waiting, writes continue: {blocker}"), waiting, from: None }
 }
 
 fn waiting<'a>(database: &'a Database, asked: &str) -> Option<&'a SwitchoverWait> {

@@ -8,7 +8,8 @@
 //! None of that begins while nobody serves, and a database that falls asleep before anybody has decided wakes with the old servers.
 
 use kube::ResourceExt;
-use regent_core::versions::{DATA_OF_NEWER, Version, by_way_of};
+use regent_core::Reason;
+use regent_core::versions::{Version, by_way_of};
 
 use super::kind::{Database, Upgrade};
 use super::plan::{Step, copies_of, name, server};
@@ -140,7 +141,7 @@ fn begins(database: &Database, seen: &Seen, wanted: &str, decided: bool, upgrade
 /// Whether all data but those of pod `but` have had a newer server than they have now.
 fn has_gone(seen: &Seen, but: &str) -> bool {
     let mut members = seen.view.iter().flat_map(|view| &view.members).filter(|member| member.name != but).peekable();
-    members.peek().is_some() && members.all(|member| member.why_not.contains(DATA_OF_NEWER))
+    members.peek().is_some() && members.all(|member| Reason::DataTooNew.is_in(&member.why_not))
 }
 
 /// The last pod has the new series, or gets it.

@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
+use regent_core::versions::DATA_OF_NEWER;
 use serde_json::json;
 
 use super::super::backup::{Backup, BackupSpec, BackupState};

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use super::{Coordinator, Seen};
+use crate::Reason;
 use crate::ids::{Epoch, MemberId};
-use crate::message::{Notice, NoticeKind, Role, UNHEALTHY};
+use crate::message::{Notice, NoticeKind, Role};
 use crate::state::{AppointReason, Phase};
 use crate::time::Clocks;
 
 /// By the words with which a member tells the end of its server.
 fn ended(reason: &str) -> AppointReason {
-    if reason.starts_with(UNHEALTHY) { AppointReason::Unhealthy } else { AppointReason::Crash }
+    if Reason::ServerUnhealthy.is_in(reason) { AppointReason::Unhealthy } else { AppointReason::Crash }
 }
 
 // === impl Coordinator ===

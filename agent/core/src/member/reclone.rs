@@ -1,6 +1,8 @@
 //! Copying the data anew: why, when, and from whom.
 
 use super::{Goal, Member, Op};
+use crate::Reason;
+use crate::compat::DIFFERS;
 use crate::ids::{EngineKind, Epoch, MemberId};
 use crate::time::Clocks;
 
@@ -67,7 +69,7 @@ impl Member {
         }
         let Some((of, table)) = self.reclone.differs.take() else { return };
         if matches!(self.goal, Goal::Follow { epoch, .. } if epoch == of) {
-            self.wants_copy(&format!("{table} differs from the primary's"), true);
+            self.wants_copy(&Reason::DataMismatch.tag(format!("{table} {DIFFERS}")), true);
             self.reclone.for_rows = true;
         }
     }

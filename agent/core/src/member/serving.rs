@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::{Goal, Member, Output, ProbeKind, Server, What};
+use crate::Reason;
+use crate::compat::{STALLED, UNHEALTHY};
 use crate::ids::EngineKind;
-use crate::message::{STALLED, UNHEALTHY};
 use crate::state::{Applied, Command, Phase};
 use crate::time::Clocks;
 
@@ -125,8 +126,12 @@ impl Member {
             _ => return,
         };
         if let Some(reason) = self.health.overdue(now, patience) {
-            let kind = if is_stalled { STALLED } else { UNHEALTHY };
-            self.doom(&format!("{kind}: {reason}"));
+            let why = if is_stalled {
+                Reason::ServerStalled.tag(format!("{STALLED}: {reason}"))
+            } else {
+                format!("{UNHEALTHY}: {reason}")
+            };
+            self.doom(&Reason::ServerUnhealthy.tag(why));
         }
     }
 }

@@ -16,11 +16,6 @@ pub struct Notice {
     pub what: NoticeKind,
 }
 
-/// How the reason begins by which a server was ended because it was sick. Agents of all versions know it.
-pub(crate) const UNHEALTHY: &str = "unhealthy";
-/// The same for a server that made no progress at all. It begins with [`UNHEALTHY`], for older agents.
-pub(crate) const STALLED: &str = "unhealthy: no progress";
-
 /// What happened.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -213,16 +213,14 @@ impl Reader {
         let call = Call::new("compare rows", deadline);
         let mut look = match self.read(call, piece).await {
             // Damaged data, and a damaged index.
-            Err(error) if error.detail.ends_with("(XX001)") || error.detail.ends_with("(XX002)") => {
+            Err(error) if matches!(error.sqlstate(), Some("XX001" | "XX002")) => {
                 tracing::error!(table = %piece.table, %error, "A table cannot be read");
                 Look::new(Seen::Damaged)
             }
             // No such table, column or schema any more; no such database.
-            Err(error) if ["(42P01)", "(42703)", "(3F000)", "(3D000)"].iter().any(|code| error.detail.ends_with(code)) => {
-                Look::new(Seen::Gone)
-            }
+            Err(error) if matches!(error.sqlstate(), Some("42P01" | "42703" | "3F000" | "3D000")) => Look::new(Seen::Gone),
             // The replication goes first, and ends a statement that is in its way.
-            Err(error) if error.detail.ends_with("(40001)") => return Err(call.error(Fault::Timeout, error.detail)),
+            Err(error) if error.sqlstate() == Some("40001") => return Err(call.error(Fault::Timeout, error.detail)),
             result => result?,
         };
         let sql = "SELECT CASE WHEN NOT pg_is_in_recovery() THEN (pg_current_wal_insert_lsn() - '0/0')::text END AS position";

@@ -60,7 +60,7 @@ impl Call {
 pub(crate) async fn despite_replay<T, F: Future<Output = Result<T, EngineError>>>(ask: impl Fn() -> F) -> Result<T, EngineError> {
     loop {
         match ask().await {
-            Err(error) if error.detail.ends_with("(40001)") => {}
+            Err(error) if error.sqlstate() == Some("40001") => {}
             told => return told,
         }
     }
