@@ -220,9 +220,9 @@ fn every_figure_that_the_dashboard_and_the_alerts_name_is_documented() {
 
 #[test]
 fn every_alert_has_its_line_in_the_documentation() {
-    let page = include_str!("../../../docs/kubernetes/statefulsets.md");
+    let page = include_str!("../../../docs/operate/monitoring.md");
     let alerts =
         include_str!("../../../charts/regent/files/alerts.yaml").lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     let missing: Vec<&str> = alerts.filter(|name| !page.contains(&format!("| `{name}` |"))).collect();
-    assert!(missing.is_empty(), "docs/kubernetes/statefulsets.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/operate/monitoring.md lacks {missing:?}");
 }
