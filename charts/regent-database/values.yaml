@@ -1,33 +1,35 @@
 # -- mysql, mariadb or postgres.
 engine: postgres
-# -- Image of the database. Empty repository and tag: the official image of the engine, at the version in templates/_helpers.tpl.
+# -- Database image. Empty repository and tag: the engine's official image, at the version in templates/_helpers.tpl.
 image:
   repository: ""
   tag: ""
   digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
-# -- Server program and its first arguments, for an image that Regent does not know: ["/usr/local/bin/postgres"]
+# -- Server binary and first arguments, for an image that Regent does not recognize: ["/usr/local/bin/postgres"]
 entrypoint: []
 
 fullnameOverride: ""
-# -- Members. One more than twice the number that may fail at a time: 3, 5.
+# -- Number of members. 3 tolerate one failure, and 5 tolerate two.
 replicas: 3
 
-# -- Made in the first database only. The password is in the Secret <cluster>-regent, key `application`.
+# -- Account and database created at bootstrap. The password is in the Secret <cluster>-regent, key `application`.
 application:
   user: app
   database: app
-# -- Cluster settings at the first start, as in docs/reference/configuration.md: { durability: strict }. Later: `regentctl config set`.
+# -- Cluster settings at bootstrap (docs/reference/configuration.md): { durability: strict }. Change them later with
+# `regentctl config set`.
 settings: {}
 
-# -- Settings of the server itself, name: text: { max_connections: "300" }. Those that Regent owns are refused (docs/reference/configuration.md).
+# -- Database parameters, as strings: { max_connections: "300" }. Parameters that Regent manages are rejected
+# (docs/operate/database-parameters.md).
 serverSettings: {}
 
 repoint:
-  # -- How clients are led to the primary: endpointSlice, serviceSelector or podLabel (docs/kubernetes/statefulsets.md).
+  # -- How the Service follows the primary: endpointSlice, serviceSelector or podLabel (docs/connect/connection-strings.md).
   mode: endpointSlice
-  # -- endpointSlice only: the primary's `database` port or its `router` port. Empty: what the controller was given.
+  # -- Target port in endpointSlice mode: `database` or `router`. Empty: the controller's `agent.endpoint`.
   endpoint: ""
 
 storage:
@@ -35,36 +37,38 @@ storage:
   # -- Empty: the cluster's default class.
   className: ""
   accessModes: [ReadWriteOnce]
-  # -- A volume of its own for the agent's Raft log, away from the database's writes. Empty size: a folder on the data volume.
+  # -- Separate volume that isolates the Raft log from database I/O. Empty size: a directory on the data volume.
   raft: { size: "", className: "" }
 # -- What happens to the volumes when the release is removed, and when it is scaled down.
 persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }
 
 backup:
-  # -- Where log and copies go: s3://bucket/path, gs://…, az://…; file:///backups with `volume`. Empty: there are no backups (docs/backup/backups.md).
+  # -- Backup repository: s3://bucket/path, gs://…, az://…, or file:///backups with `volume`. Empty: no backups
+  # (docs/backup/backups.md).
   store: ""
-  # -- Secret with the store's options: aws_access_key_id and so on.
+  # -- Secret with the repository's options and credentials, such as aws_access_key_id.
   secret: ""
-  # -- Secret whose entry `key` is a key of age: everything is encrypted by it.
+  # -- Secret with an age key in the entry `key`. It encrypts all backups.
   keySecret: ""
-  # -- How often the new end of the log is stored, seconds: the most that the loss of all members at once costs.
+  # -- Seconds between WAL or binlog uploads. This is the RPO if all members are lost at once.
   intervalSeconds: 5
-  # -- When a copy is made: "02:30 Europe/Berlin", or a line of cron. Empty: some time of the night.
+  # -- Base backup schedule: "02:30 Europe/Berlin" or a cron expression. Empty: Regent picks a time at night.
   at: ""
   # -- When a restore drill runs: a schedule as above, or "off". Empty: daily, an hour before a base backup.
   drillAt: ""
-  # -- How long backups are kept: days, weeks, months.
+  # -- Retention in days, weeks and months.
   keep: 7d 4w 12m
-  # -- Memory of the container that makes them. Empty: 512Mi for PostgreSQL, else 1Gi.
+  # -- Memory of the backup container. Empty: 512Mi for PostgreSQL, otherwise 1Gi.
   memory: ""
   # -- A volume that all pods share, mounted at /backups: { nfs: { server: …, path: … } }.
   volume: {}
-  # -- A volume of each pod's own on which copies are made, if not beside the data: { ephemeral: { volumeClaimTemplate: { spec: … } } }.
+  # -- Per-pod scratch volume for base backups: { ephemeral: { volumeClaimTemplate: { spec: … } } }. Empty: the data volume.
   scratch: {}
-# -- A new cluster begins with this backup: s3://bucket/path/NAMESPACE/CLUSTER, with ?at=2026-11-21T10:00:00Z for an instant (docs/backup/pitr.md).
+# -- Backup to bootstrap from: s3://bucket/path/NAMESPACE/CLUSTER. Append ?at=2026-11-21T10:00:00Z for point-in-time recovery
+# (docs/backup/pitr.md).
 from:
   url: ""
-  # -- If not those of `backup`.
+  # -- Empty: the Secrets of `backup`.
   secret: ""
   keySecret: ""
 
@@ -74,8 +78,8 @@ resources:
 # -- Time for a switchover and a clean stop before the pod is killed, seconds.
 terminationGracePeriodSeconds: 120
 
-# -- User of the database and of the agent. 0: the image's, which the webhook sets; with an `entrypoint` 999, as the official images. On OpenShift
-# its own, which depends on the namespace.
+# -- User ID of the database and the agent. 0: the image's user, or 999 with an `entrypoint`, as in the official images. On
+# OpenShift, 0 means the ID assigned to the namespace.
 user: 0
 podSecurityContext:
   runAsNonRoot: true
@@ -90,7 +94,7 @@ serviceAccount:
   name: ""
   annotations: {}
 podAnnotations:
-  # An autoscaler may take the node away: /tmp may be lost.
+  # The autoscaler may evict the pod, because /tmp is disposable.
   cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
 podLabels: {}
 nodeSelector: {}
@@ -98,17 +102,17 @@ tolerations: []
 affinity: {}
 priorityClassName: ""
 topologySpread:
-  # -- Label of nodes over which members are spread. Empty: none.
+  # -- Node label across which members are spread. Empty: no constraint.
   key: kubernetes.io/hostname
-  # -- DoNotSchedule, or ScheduleAnyway: then two members may share a node, and fail with it.
+  # -- DoNotSchedule or ScheduleAnyway. With ScheduleAnyway, two members can share a node and fail together.
   whenUnsatisfiable: ScheduleAnyway
 
 networkPolicy:
   enabled: true
-  # -- Who may reach the database and router ports: peers of a NetworkPolicy. Empty: all pods of the namespace.
+  # -- NetworkPolicy peers allowed on the database and router ports. Empty: all pods in the namespace.
   clients: []
-  # -- Who may reach the API and metrics port (8008), besides the members: empty means everybody, which the controller, Prometheus
-  # and the kubelet's probes need.
+  # -- NetworkPolicy peers allowed on the API and metrics port (8008), besides the members. Empty: all. The controller, Prometheus
+  # and the kubelet's probes need access.
   api: []
 
 test:

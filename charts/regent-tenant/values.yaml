@@ -1,28 +1,29 @@
 # -- The namespace. Empty: the release's name.
 namespace: ""
-# -- Labels of it, for example the level of Pod Security.
+# -- Namespace labels, such as the Pod Security level.
 labels:
   pod-security.kubernetes.io/enforce: restricted
 
-# -- Who may look at databases, change them, and read their passwords: `group:NAME`, `user:NAME` or `account:NAMESPACE/NAME`.
+# -- Subjects that can read Databases (view), change them (edit) and read Secrets (admin): `group:NAME`, `user:NAME` or
+# `account:NAMESPACE/NAME`.
 view: []
 edit: []
 admin: []
 
-# -- What everything in the namespace may take together. A restore or a new member needs room for one server more.
+# -- ResourceQuota of the namespace. Leave capacity for one extra server, which a restore or a new member needs.
 quota:
   databases: 5
   storage: 500Gi
   cpu: "16"
   memory: 64Gi
 
-# -- What a container gets that says nothing itself: the quota counts it.
+# -- Default requests for containers that set none. They count toward the quota.
 defaults:
   cpu: 100m
   memory: 256Mi
 
 network:
-  # -- Pods of other namespaces reach nothing here but what databases open themselves: their health, to Prometheus and Regent.
+  # -- Block ingress from other namespaces. Each Database still opens its agents' API port, for Prometheus and the controller.
   isolated: true
-  # -- Who may come in beside: peers of a NetworkPolicy.
+  # -- Additional NetworkPolicy peers to allow.
   from: []

@@ -2,7 +2,7 @@
 #   helm install regent charts/regent -n regent-system -f charts/regent/values-ha.yaml
 replicaCount: 3
 antiAffinity: hard
-# Before ordinary pods in the queue; some clouds allow it in kube-system only.
+# Schedules the controllers before ordinary pods. Some clouds allow this class only in kube-system.
 # priorityClassName: system-cluster-critical
 topologySpreadConstraints:
   - maxSkew: 1

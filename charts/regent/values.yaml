@@ -3,16 +3,16 @@ image:
   repository: regent
   # -- Empty: the chart's appVersion.
   tag: ""
-  # -- sha256:…; wins over the tag.
+  # -- sha256:… Overrides the tag.
   digest: ""
   pullPolicy: IfNotPresent
-# -- Secrets for pulling the image, of the controller's pods. Database pods use their own.
+# -- Image pull Secrets of the controller's pods. Database pods use their own.
 imagePullSecrets: []
 
 nameOverride: ""
 fullnameOverride: ""
 
-# -- Controllers. One works, the others stand by; all of them answer the webhook.
+# -- Number of controllers. The leader reconciles, and all of them serve the webhook.
 replicaCount: 2
 
 # -- Namespaces whose pods may be injected. Empty: all, with a ClusterRole. Otherwise a Role in each of them.
@@ -31,7 +31,7 @@ logLevel: info
 extraEnv: []
 podAnnotations: {}
 podLabels: {}
-# -- Of the controllers. On OpenShift these ids are left out: it gives each namespace its own.
+# -- Security context of the controller's pods. The IDs are omitted on OpenShift, which assigns them per namespace.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
@@ -47,13 +47,14 @@ resources:
   limits: { memory: 192Mi }
 nodeSelector: {}
 tolerations: []
-# -- `soft`: controllers prefer different nodes. `hard`: they must. `none`.
+# -- `soft` prefers separate nodes for the controllers, `hard` requires them, and `none` sets no rule.
 antiAffinity: soft
-# -- Replaces what `antiAffinity` makes.
+# -- Overrides `antiAffinity`.
 affinity: {}
 topologySpreadConstraints: []
 priorityClassName: ""
-# -- Where the control plane cannot reach pods (EKS with a CNI of your own): then `webhook.port` and `metrics.port` are ports of the node.
+# -- Enable if the control plane cannot reach pods, as on EKS with a custom CNI. `webhook.port` and `metrics.port` are then opened
+# on the node.
 hostNetwork: false
 
 pdb:
@@ -61,53 +62,53 @@ pdb:
   maxUnavailable: 1
 
 agent:
-  # -- Resources of the injected agent. Where the pod is of class Guaranteed, it asks for its limit of memory, and for at least 250m of CPU
-  # as its limit (with the endpoint `router`, for its limit of CPU).
+  # -- Resources of the injected agent. In a Guaranteed pod, requests equal limits: the memory limit and at least 250m of CPU.
+  # With the `router` endpoint, such a pod gets the full CPU limit.
   resources:
     requests: { cpu: 50m, memory: 64Mi }
-    # Fixed, so that a pod under a quota is admitted.
+    # Limits are set so that a ResourceQuota admits the pod.
     limits: { cpu: "1", memory: 256Mi }
-  # -- Port that the primary's EndpointSlice names: `database`, or `router` (then a connection that still arrives at the old
-  # pod is forwarded instead of refused, but a restart of the agent cuts sessions). A pod's annotation `regent.dev/router-endpoint` wins.
+  # -- Target port of the primary's EndpointSlice: `database` or `router`. The router forwards connections that still arrive at
+  # the former primary, but an agent restart drops its sessions. The pod annotation `regent.dev/router-endpoint` overrides this.
   endpoint: database
-  # -- How often kube-proxies carry out changes, seconds (their `minSyncPeriod`): a primary that hands over waits until they can follow at
-  # once. 10 on GKE without Dataplane V2.
+  # -- kube-proxy's `minSyncPeriod` in seconds. A planned switchover waits until the proxies can follow immediately. Use 10 on GKE
+  # without Dataplane V2.
   proxiesSyncSeconds: 1
 
-# -- The kind `Database`: a database by one object. It brings a Deployment of its own, which may make pods and read Secrets.
+# -- The `Database` resource. Its controller is a separate Deployment that can create pods and read Secrets.
 databases:
   enabled: false
-  # -- One works. With no other, nothing is changed or told for five minutes after the loss of its node.
+  # -- Only the leader reconciles. With one replica, changes and status updates stop for five minutes if its node is lost.
   replicaCount: 2
-  # -- Beginnings of image names that everybody may choose as `image` of a Database: registry.example.org/library/. Others need the right to
-  # make pods.
+  # -- Image prefixes that any editor can use in a Database's `image`, such as registry.example.org/library/. Other images require
+  # permission to create pods.
   images: []
-  # -- Where the backups of databases go that name no store. Each has its own folder there; `backup: {store: none}` renounces them. A change
-  # replaces the pods of all that it is for, one by one.
+  # -- Default backup repository. Each Database gets its own directory and can opt out with `backup: {store: none}`. A change
+  # starts a rolling update of every Database that uses the default.
   backup:
-    # -- s3://bucket/path, gs://bucket/path or az://container/path. Empty: no backups where a Database does not ask for them.
+    # -- s3://bucket/path, gs://bucket/path or az://container/path. Empty: no backups unless a Database configures them.
     store: ""
-    # -- Name of the Secret with the store's options. Each namespace has one of its own, with keys for its own folder only.
+    # -- Secret with the repository's options, in each Database's namespace. Limit its credentials to that namespace's directory.
     secret: ""
-    # -- Name of the Secret with the key by which everything is encrypted, of each namespace as well.
+    # -- Secret with the encryption key, also in each namespace.
     keySecret: ""
-  # -- Whether a Database may begin with a snapshot of another namespace. Its maker must be allowed to read Databases and Secrets there; Regent's
-  # process for databases gets the right to make VolumeSnapshotContents.
+  # -- Allow restoring a snapshot from another namespace. The user needs read access to Databases and Secrets there. This lets the
+  # Database controller create VolumeSnapshotContents.
   snapshotsAcrossNamespaces: false
   resources:
     requests: { cpu: 20m, memory: 48Mi }
     limits: { memory: 192Mi }
 
-# -- Databases by HTTP (/api/v1/databases), each caller with the rights of his own Kubernetes token. Needs `databases`.
+# -- The Database API (/api/v1/databases). Callers are authorized by their own Kubernetes tokens. Requires `databases.enabled`.
 rest:
   enabled: false
   replicaCount: 2
   service: { type: ClusterIP }
-  # -- Further names and addresses of its certificate: of an Ingress that hands TLS on, of a LoadBalancer.
+  # -- Additional names and addresses for the certificate, such as those of a LoadBalancer or a TLS passthrough Ingress.
   hosts: []
-  # -- Secret with tls.crt and tls.key that somebody else keeps. Empty: Regent makes one; its ca.crt is what clients trust.
+  # -- Your own Secret with tls.crt and tls.key. Empty: Regent creates one, and clients trust its ca.crt.
   certificateSecret: ""
-  # -- Who may come in: peers of a NetworkPolicy. Empty: all.
+  # -- NetworkPolicy peers allowed to connect. Empty: all.
   from: []
   resources:
     requests: { cpu: 20m, memory: 32Mi }
@@ -116,26 +117,27 @@ rest:
 webhook:
   enabled: true
   port: 9443
-  # -- `Fail` refuses new pods that ask for injection while no controller answers; other pods never notice.
+  # -- `Fail` rejects new pods labeled for injection while no controller responds. Other pods are not affected.
   failurePolicy: Fail
   timeoutSeconds: 10
-  # -- Further conditions on a pod's namespace.
+  # -- Additional selector for the namespaces in which pods are injected.
   namespaceSelector: {}
   certManager:
-    # -- Certificate by cert-manager instead of the controller's own, which rotates by itself.
+    # -- Use cert-manager. Otherwise the controller issues and rotates the certificate.
     enabled: false
-    # -- Empty: a self-signed issuer is made.
+    # -- Empty: the chart creates a self-signed issuer.
     issuerRef: {}
 
 admissionPolicy:
-  # -- The API server itself refuses an older epoch in a primary's EndpointSlice. One such policy serves the whole cluster.
+  # -- Install the admission policies, which reject an older epoch in a primary's EndpointSlice. Enable them in only one release
+  # per Kubernetes cluster.
   enabled: true
-  # -- The controller's account may set an epoch back, if it says from which one and empties the slice in the same write.
+  # -- Let the controller's account lower an epoch, if the update names the old epoch and empties the slice.
   breakGlass: true
 
 networkPolicy:
   enabled: true
-  # -- Who may scrape the metrics port: peers of a NetworkPolicy. Empty: all.
+  # -- NetworkPolicy peers allowed on the metrics port. Empty: all.
   metricsFrom: []
 
 metrics:
