@@ -17,18 +17,17 @@ use regent_core::settings::Acknowledge;
 use regent_core::state::{Applied, Command};
 use regent_core::view::{ClusterView, MemberView, SiteView};
 use regent_core::{MemberId, Settings};
-use regent_engine::Engine;
+use regent_engine::traits::DatabaseEngine;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::api_certificates::ApiCertificates;
-use crate::archive;
-use crate::clock;
 use crate::config::Config;
 use crate::logs::LogControl;
 use crate::runtime::preflight::Preflight;
 use crate::runtime::{Event, Shared, cut, logical, people, restoring};
+use crate::{archive, clock};
 
 /// A change is agreed on within this, or its outcome is unknown.
 const ACT: Duration = Duration::from_secs(5);
@@ -85,7 +84,7 @@ fn heard(view: &ClusterView, leader: MemberId) -> bool {
 // === impl AgentBackend ===
 
 impl AgentBackend {
-    pub(crate) fn new(shared: Arc<Shared>, engine: Option<Arc<dyn Engine>>, logs: LogControl) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, engine: Option<Arc<dyn DatabaseEngine>>, logs: LogControl) -> Self {
         Self { preflight: Preflight { shared: Arc::clone(&shared), engine }, shared, logs }
     }
 

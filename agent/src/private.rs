@@ -21,10 +21,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use isolation::{Isolated, Limits};
 use regent_core::MemberId;
 use regent_core::server_settings::plain_name;
-use regent_engine::{Engine, EngineError, Fault, Host, Renewal, Status};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{EngineError, Fault, Host, Renewal, Status};
 use regent_supervisor::protocol::{Ask, Done, Exited, Start};
+pub(crate) use tablespaces::redirect_wal;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -32,9 +35,6 @@ use crate::config::{Config, Database};
 use crate::ports::Port;
 use crate::runtime::{engine_of, last_words};
 use crate::supervisor_link::{LinkEvent, SupervisorLink};
-use isolation::{Isolated, Limits};
-
-pub(crate) use tablespaces::redirect_wal;
 
 /// The supervisor answers within this; it may have to wait for a predecessor's end.
 const SUPERVISOR: Duration = Duration::from_secs(30);
@@ -55,7 +55,7 @@ const LINES: usize = 40;
 
 /// A private server. Dropped, it is killed.
 pub(crate) struct Private {
-    engine: Arc<dyn Engine>,
+    engine: Arc<dyn DatabaseEngine>,
     host: Isolated,
     news: watch::Receiver<News>,
     /// The number of the server's run.
@@ -140,12 +140,12 @@ impl Private {
     }
 
     /// The engine of this server.
-    pub(crate) fn engine(&self) -> &dyn Engine {
+    pub(crate) fn engine(&self) -> &dyn DatabaseEngine {
         &*self.engine
     }
 
     /// The same, for use after the server has ended.
-    pub(crate) fn shared_engine(&self) -> Arc<dyn Engine> {
+    pub(crate) fn shared_engine(&self) -> Arc<dyn DatabaseEngine> {
         Arc::clone(&self.engine)
     }
 
@@ -237,7 +237,9 @@ impl Private {
         let news = self.news.borrow().clone();
         match news.ended.filter(|exited| exited.run == self.run.load(Ordering::Relaxed)) {
             Some(exited) => {
-                self.engine.heed(&exited.tail);
+                if let Some(recovery) = self.engine.wal_recovery() {
+                    recovery.heed(&exited.tail);
+                }
                 let how = match (exited.code, exited.signal) {
                     (_, Some(signal)) => format!("the server was ended by signal {signal}"),
                     (code, _) => format!("the server ended with {}", code.unwrap_or_default()),

@@ -60,23 +60,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+pub(crate) use event::Event;
 use regent_core::coordinator::{self, Coordinator};
 use regent_core::member::{self, Member, Record};
 use regent_core::message::{Answer, Renew, RenewReply};
 use regent_core::view::{ClusterView, ProbeView};
 use regent_core::{Ballot, Clocks, Epoch, MemberId, pace};
-use regent_engine::Engine;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio_util::sync::CancellationToken;
-
-use crate::clock;
-use crate::metrics::Metrics;
-pub(crate) use event::Event;
+use regent_engine::traits::DatabaseEngine;
 use routing::Routing;
 pub(crate) use shared::Shared;
 use span::FailoverSpan;
 pub(crate) use stand_by::Known;
 pub(crate) use start::{check, check_engine, engine_of, make_engine, run};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::clock;
+use crate::metrics::Metrics;
 
 /// Events of this member to itself that are taken in one turn of the loop.
 const LOCAL_MAX: usize = 64;
@@ -91,7 +91,7 @@ pub(crate) struct Runtime {
     config: Arc<crate::config::Config>,
     member: Member,
     coordinator: Option<(u64, Coordinator)>,
-    engine: Option<Arc<dyn Engine>>,
+    engine: Option<Arc<dyn DatabaseEngine>>,
     stand_by: Option<Arc<stand_by::StandBy>>,
     state: watch::Receiver<regent_consensus::Agreed>,
     plain_state: watch::Sender<Arc<regent_core::ClusterState>>,

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use regent_supervisor::protocol::{Ask, Done, Hello, StopMode};
 
-use crate::Engine;
 use crate::error::{EngineError, Fault, last_lines};
 use crate::host::Host;
+use crate::traits::*;
 
 /// Longest start. The server was stopped in order; a large one reads for a while.
 const START: Duration = Duration::from_secs(3600);
@@ -31,7 +31,7 @@ const CAUSES: [&str; 4] = ["[ERROR]", "FATAL: ", "PANIC: ", "could not bind"];
 ///
 /// # Errors
 /// It has ended, in its last words.
-pub(crate) async fn until_up(engine: &dyn Engine, host: &dyn Host, doing: &'static str) -> Result<(), EngineError> {
+pub(crate) async fn until_up(engine: &dyn DatabaseEngine, host: &dyn Host, doing: &'static str) -> Result<(), EngineError> {
     let until = tokio::time::Instant::now() + START;
     loop {
         match engine.status(LOOK).await {
@@ -51,7 +51,7 @@ pub(crate) async fn until_up(engine: &dyn Engine, host: &dyn Host, doing: &'stat
 ///
 /// # Errors
 /// It had to be killed, or ended in an error.
-pub(crate) async fn stop(engine: &dyn Engine, host: &dyn Host, doing: &'static str) -> Result<(), EngineError> {
+pub(crate) async fn stop(engine: &dyn DatabaseEngine, host: &dyn Host, doing: &'static str) -> Result<(), EngineError> {
     // A server that shuts down waits for its clients.
     engine.disconnect();
     let kill_after_ms = u64::try_from(STOP.as_millis()).unwrap_or(u64::MAX);

@@ -43,10 +43,10 @@ pub struct Handover {
     pub invalid_in_base: Option<Vec<u32>>,
 }
 
-/// What is asked of a private server, beside what [`crate::Engine`] has.
+/// What is asked of a private server, beside what [`crate::traits`] has.
 #[async_trait]
 pub trait Alone: Send + Sync {
-    /// As [`crate::Engine::reclone`], and nothing on the donor waits for the copy afterwards: it will never follow.
+    /// As [`crate::traits::Reclone::reclone`], and nothing on the donor waits for the copy afterwards: it will never follow.
     ///
     /// # Errors
     /// As there.

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! The agent speaks to `extra_port`, so that exhausted client connections never shut it out. Its sessions write no binlog;
-//! only the marker of [`crate::Engine::confirm_rule`] is history.
+//! only the marker of [`crate::traits::SyncReplication::confirm_rule`] is history.
 //!
 //! There is no `offline_mode`: clients are kept out by `init_connect` ([`launch`]), which every server starts with.
 
@@ -48,6 +48,7 @@ mod write;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex as StdMutex};
 
+use heard::Heard;
 use regent_core::EngineKind;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
@@ -56,7 +57,6 @@ use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::my_session::{Call, Kept, Lease, Session, SqlError, Target};
 use crate::{my_brake, my_events, my_homes, my_kept_log, my_places};
-use heard::Heard;
 
 /// The local MariaDB server.
 pub struct Mariadb {

@@ -24,7 +24,7 @@ const MYSQL_WRITERS: &str = "SELECT t.PROCESSLIST_ID AS id, t.PROCESSLIST_USER A
 const MARIADB_WRITES: &str = "info REGEXP '^(?s)(\\\\s|/\\\\*.*?\\\\*/|(--|#).*?\\\\n)*+\
     (alter|commit|create|delete|drop|insert|load|optimize|rename|repair|replace|truncate|update)\\\\b'";
 
-/// See [`crate::Engine::writers`].
+/// See [`crate::traits::Replication::writers`].
 pub(crate) async fn writers(kind: EngineKind, kept: &Kept, deadline: Duration) -> Result<Vec<Writer>, EngineError> {
     let call = Call::new("list running writes", deadline);
     let mut session = kept.lock(&call).await?;
@@ -64,7 +64,7 @@ async fn mariadb_table_locks(session: &mut Session, call: &Call) -> Result<Vec<W
     Ok(locks)
 }
 
-/// See [`crate::Engine::replay_blockers`]. Sessions with the oldest transactions are the suspects; without any, the longest idle.
+/// See [`crate::traits::Replication::replay_blockers`]. Sessions with the oldest transactions are the suspects; without any, the longest idle.
 pub(crate) async fn of_replay(kind: EngineKind, kept: &Kept, deadline: Duration) -> Result<Vec<String>, EngineError> {
     let call = Call::new("find what blocks replay", deadline);
     let list = process_list(kind);

@@ -56,7 +56,7 @@ impl Brake {
         Self { names, known: Mutex::new(Known { own: names.map(|name| given(config, name)), set: Vec::new() }) }
     }
 
-    /// See [`crate::Engine::delay_commits`].
+    /// See [`crate::traits::BinlogReplication::delay_commits`].
     pub(crate) async fn set(&self, kept: &Kept, delay: Duration, call: &Call) -> Result<(), EngineError> {
         let mut session = kept.lock(call).await?;
         let (mut known, [count, time]) = (self.known.lock().await, self.names);

@@ -45,7 +45,7 @@ pub(crate) async fn close_after_reply(kind: EngineKind, session: &mut Session, c
     }
 }
 
-/// See [`crate::Engine::close_clients`]. Holding `control` keeps a promotion from running in between.
+/// See [`crate::traits::Replication::close_clients`]. Holding `control` keeps a promotion from running in between.
 pub(crate) async fn close_remote(kind: EngineKind, control: &Kept, deadline: Duration) -> Result<(), EngineError> {
     let call = Call::new("close client sessions", deadline);
     let mut session = control.lock(&call).await?;

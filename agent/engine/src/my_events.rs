@@ -63,7 +63,7 @@ impl Events {
         Ok(())
     }
 
-    /// See [`crate::Engine::record_events`].
+    /// See [`crate::traits::BinlogReplication::record_events`].
     pub(crate) async fn record(&self, status: &Kept, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new(RECORDING, deadline);
         let late = |_| call.error(Fault::Timeout, "the write waits for a replica or a lock");

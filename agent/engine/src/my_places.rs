@@ -49,7 +49,7 @@ impl Places {
         Self { refused, known: Mutex::default() }
     }
 
-    /// See [`crate::Engine::keep_places`].
+    /// See [`crate::traits::BinlogReplication::keep_places`].
     pub(crate) async fn keep(&self, kept: &Kept, outside: usize, call: &Call) -> Result<(), EngineError> {
         let mut known = self.known.lock().await;
         if outside == 0 {

@@ -56,11 +56,10 @@ use crate::examine::Heritage;
 use crate::host::Host;
 use crate::my_session::{Call, Kept, Lease, Target};
 use crate::renewal::{self, Renewal};
+use crate::traits::*;
 use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
 use crate::wire::{self, Shown, Wire};
-use crate::{
-    Engine, READ_LOG, my_blockers, my_brake, my_clients, my_events, my_homes, my_kept_log, my_lock, my_places, my_tls, types,
-};
+use crate::{READ_LOG, my_blockers, my_brake, my_clients, my_events, my_homes, my_kept_log, my_lock, my_places, my_tls, types};
 
 /// For starting the applier after a restart.
 const BEGIN_TO_APPLY: Duration = Duration::from_secs(10);
@@ -146,14 +145,37 @@ impl Mysql {
     }
 }
 
-#[async_trait]
-impl Engine for Mysql {
+impl DatabaseEngine for Mysql {
     fn kind(&self) -> EngineKind {
         EngineKind::Mysql
     }
 
-    fn wire(&self) -> &Wire {
-        &self.config.wire
+    fn wal_recovery(&self) -> Option<&dyn WalRecovery> {
+        None
+    }
+
+    fn wal_retention(&self) -> Option<&dyn WalRetention> {
+        None
+    }
+
+    fn client_control(&self) -> Option<&dyn ClientControl> {
+        None
+    }
+
+    fn binlog_replication(&self) -> Option<&dyn BinlogReplication> {
+        Some(self)
+    }
+
+    fn proxy_protocol(&self) -> Option<&dyn ProxyProtocol> {
+        None
+    }
+}
+
+#[async_trait]
+impl Lifecycle for Mysql {
+    /// The start does not depend on the server version.
+    async fn prepare_start(&self, _host: &dyn Host) -> Result<(), EngineError> {
+        Ok(())
     }
 
     fn note_acknowledge(&self, acknowledge: Acknowledge) {
@@ -175,61 +197,12 @@ impl Engine for Mysql {
         host.ask(Ask::Start(Start { successor: Some(successor.to_string()), ..start }), READ_LOG).await.map(drop)
     }
 
-    fn renew(&self, made: &Secret) -> Renewal {
-        accounts::DIALECT.renewal(&self.config, made, self.start())
-    }
-
-    fn passwords(&self) -> &dyn crate::Passwords {
-        self
-    }
-
-    fn people(&self) -> &dyn crate::People {
-        self
-    }
-
     fn stop_mode(&self) -> StopMode {
         StopMode::Term
     }
 
-    fn alone(&self) -> Option<&dyn crate::Alone> {
-        Some(self)
-    }
-
-    fn parts(&self) -> &dyn crate::Parts {
-        self
-    }
-
-    fn partial_restore(&self) -> &dyn crate::PartialRestore {
-        &self.parts
-    }
-
-    fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::Outside>> {
-        Some(Box::new(outside::Server::new(&self.config, place)))
-    }
-
-    fn contents(&self) -> Option<Box<dyn crate::Contents>> {
-        Some(Box::new(crate::verify::Mysql::new(self.admin_port.clone())))
-    }
-
     async fn initialise(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
         self.initialise_data(host, members).await
-    }
-
-    async fn reclone(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        self.take_copy(host, donor).await
-    }
-
-    async fn adopt(&self, host: &dyn Host, members: &[MemberId], _old: &Heritage) -> Result<(), EngineError> {
-        self.adopt_data(host, members).await
-    }
-
-    async fn give_back(&self, host: &dyn Host, _old: &Heritage) -> Result<(), EngineError> {
-        self.give_data_back(host).await
-    }
-
-    fn donation(&self, _stdout: &Path) -> Option<Job> {
-        // The donor's server serves copies itself (`CLONE INSTANCE FROM`).
-        None
     }
 
     async fn stopped_position(&self, _host: &dyn Host) -> Result<Option<Position>, EngineError> {
@@ -240,6 +213,21 @@ impl Engine for Mysql {
         self.apply_received(&Call::new("apply what was received", deadline.min(BEGIN_TO_APPLY))).await
     }
 
+    fn disconnect(&self) {
+        for kept in [&self.control, &self.status, &self.unlogged, &self.probe, &self.marker] {
+            kept.disconnect();
+        }
+    }
+
+    async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError> {
+        // A demotion stops nothing, so there is nothing to prepare but a short redo log for whoever kills the server.
+        let call = Call::new("flush the logs", deadline);
+        Ok(self.control(&call).await?.run(&call, "FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS").await?)
+    }
+}
+
+#[async_trait]
+impl Health for Mysql {
     async fn status(&self, deadline: Duration) -> Result<Status, EngineError> {
         let call = Call::new("read the status", deadline);
         let mut session = self.status.lock(&call).await?;
@@ -252,23 +240,9 @@ impl Engine for Mysql {
         Ok(status)
     }
 
-    async fn keep_log(&self, stored: Option<&crate::Stored>, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("keep the binary logs for the backups", deadline);
-        // A connection of its own: the probe of the server's health must not wait behind this.
-        my_kept_log::keep(&mut self.admin_port.connect(&call).await?, &call, &self.config, &self.logs, stored).await
-    }
-
-    async fn shown(&self, _host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError> {
-        wire::look(EngineKind::Mysql, self.config.port, deadline).await
-    }
-
-    async fn replace_chain(&self, host: &dyn Host, chain: String, deadline: Duration) -> Result<(), EngineError> {
-        self.replace_chain_now(host, chain, &Call::new("replace the server's certificate chain", deadline)).await
-    }
-
-    async fn demand_tls(&self, _host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("change how members are let in", deadline);
-        Ok(my_tls::demand(&mut *self.unlogged.lock(&call).await?, &call, demand).await?)
+    /// There is nothing to look for on this engine.
+    async fn review(&self, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
     }
 
     async fn probe_connect(&self, deadline: Duration) -> Result<(), EngineError> {
@@ -301,6 +275,18 @@ impl Engine for Mysql {
         Err(my_lock::explain(failed.into(), accounts::PROBE, &self.status, "performance_schema.processlist").await)
     }
 
+    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
+        let call = Call::new("count", deadline);
+        crate::my_counts::counts(&self.admin_port, "performance_schema.processlist", sizes, &call).await
+    }
+
+    fn contents(&self) -> Option<Box<dyn crate::Contents>> {
+        Some(Box::new(crate::verify::Mysql::new(self.admin_port.clone())))
+    }
+}
+
+#[async_trait]
+impl Replication for Mysql {
     async fn freeze(&self, _host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<Held, EngineError> {
         self.stop_receiving(reach, &Call::new("freeze", deadline)).await
     }
@@ -338,10 +324,6 @@ impl Engine for Mysql {
         Ok(())
     }
 
-    async fn record_events(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.events.record(&self.status, deadline).await
-    }
-
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
         my_clients::close_remote(EngineKind::Mysql, &self.control, deadline).await
     }
@@ -353,26 +335,12 @@ impl Engine for Mysql {
     async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
         my_blockers::of_replay(EngineKind::Mysql, &self.status, deadline).await
     }
+}
 
-    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
-        let call = Call::new("count", deadline);
-        crate::my_counts::counts(&self.admin_port, "performance_schema.processlist", sizes, &call).await
-    }
-
+#[async_trait]
+impl SyncReplication for Mysql {
     async fn attached(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError> {
         self.list_attached(&Call::new("list the replicas", deadline)).await
-    }
-
-    async fn delay_commits(&self, delay: Duration, deadline: Duration) -> Result<(), EngineError> {
-        self.brake.set(&self.control, delay, &Call::new("delay commits", deadline)).await
-    }
-
-    async fn keep_places(&self, outside: usize, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("keep places for replicas", deadline);
-        if outside > 0 {
-            self.greet_replicas(&call).await?;
-        }
-        self.places.keep(&self.control, outside, &call).await
     }
 
     async fn set_rule(&self, rule: &types::SyncRule, deadline: Duration) -> Result<(), EngineError> {
@@ -390,11 +358,126 @@ impl Engine for Mysql {
     async fn include(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
         self.let_in(member, &Call::new("include a member", deadline)).await
     }
+}
 
-    fn disconnect(&self) {
-        for kept in [&self.control, &self.status, &self.unlogged, &self.probe, &self.marker] {
-            kept.disconnect();
+#[async_trait]
+impl Reclone for Mysql {
+    async fn reclone(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
+        self.take_copy(host, donor).await
+    }
+
+    fn donation(&self, _stdout: &Path) -> Option<Job> {
+        // The donor's server serves copies itself (`CLONE INSTANCE FROM`).
+        None
+    }
+
+    /// The server itself serves copies.
+    async fn donates(&self, _begins: bool, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Backup for Mysql {
+    fn partial_restore(&self) -> &dyn crate::PartialRestore {
+        &self.parts
+    }
+
+    fn alone(&self) -> Option<&dyn crate::Alone> {
+        Some(self)
+    }
+
+    /// A newer server opens the data as they are.
+    fn successor(&self) -> Option<&dyn crate::Successor> {
+        None
+    }
+
+    async fn keep_log(&self, stored: Option<&crate::Stored>, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("keep the binary logs for the backups", deadline);
+        // A connection of its own: the probe of the server's health must not wait behind this.
+        my_kept_log::keep(&mut self.admin_port.connect(&call).await?, &call, &self.config, &self.logs, stored).await
+    }
+}
+
+#[async_trait]
+impl Import for Mysql {
+    async fn adopt(&self, host: &dyn Host, members: &[MemberId], _old: &Heritage) -> Result<(), EngineError> {
+        self.adopt_data(host, members).await
+    }
+
+    async fn give_back(&self, host: &dyn Host, _old: &Heritage) -> Result<(), EngineError> {
+        self.give_data_back(host).await
+    }
+
+    fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::Outside>> {
+        Some(Box::new(outside::Server::new(&self.config, place)))
+    }
+
+    /// Migration goes by binlog.
+    fn logical(&self, _place: &crate::Place, _cluster_id: &str) -> Option<crate::postgres::Logical> {
+        None
+    }
+}
+
+impl Accounts for Mysql {
+    fn renew(&self, made: &Secret) -> Renewal {
+        accounts::DIALECT.renewal(&self.config, made, self.start())
+    }
+
+    fn passwords(&self) -> &dyn crate::Passwords {
+        self
+    }
+
+    fn people(&self) -> &dyn crate::People {
+        self
+    }
+}
+
+#[async_trait]
+impl Tls for Mysql {
+    fn wire(&self) -> &Wire {
+        &self.config.wire
+    }
+
+    async fn shown(&self, _host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError> {
+        wire::look(EngineKind::Mysql, self.config.port, deadline).await
+    }
+
+    async fn renew_certificate(
+        &self,
+        _host: &dyn Host,
+        _new: crate::Certificate,
+        _deadline: Duration,
+    ) -> Result<(), EngineError> {
+        Err(EngineError::new("renew the server's certificate", crate::Fault::Refused, "this engine makes its own"))
+    }
+
+    async fn replace_chain(&self, host: &dyn Host, chain: String, deadline: Duration) -> Result<(), EngineError> {
+        self.replace_chain_now(host, chain, &Call::new("replace the server's certificate chain", deadline)).await
+    }
+
+    async fn demand_tls(&self, _host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("change how members are let in", deadline);
+        Ok(my_tls::demand(&mut *self.unlogged.lock(&call).await?, &call, demand).await?)
+    }
+}
+
+#[async_trait]
+impl BinlogReplication for Mysql {
+    async fn keep_places(&self, outside: usize, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("keep places for replicas", deadline);
+        if outside > 0 {
+            self.greet_replicas(&call).await?;
         }
+        self.places.keep(&self.control, outside, &call).await
+    }
+
+    async fn delay_commits(&self, delay: Duration, deadline: Duration) -> Result<(), EngineError> {
+        self.brake.set(&self.control, delay, &Call::new("delay commits", deadline)).await
+    }
+
+    async fn record_events(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.events.record(&self.status, deadline).await
     }
 
     async fn hand_on(&self, runs_on: bool, deadline: Duration) -> Result<(), EngineError> {
@@ -405,11 +488,5 @@ impl Engine for Mysql {
         }
         self.brake.set(&self.control, Duration::ZERO, &call).await?;
         self.places.keep(&self.control, 0, &call).await
-    }
-
-    async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError> {
-        // A demotion stops nothing, so there is nothing to prepare but a short redo log for whoever kills the server.
-        let call = Call::new("flush the logs", deadline);
-        Ok(self.control(&call).await?.run(&call, "FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS").await?)
     }
 }

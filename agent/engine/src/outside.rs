@@ -90,7 +90,7 @@ pub trait Outside: Send + Sync {
         Ok(())
     }
 
-    /// Makes a complete copy as [`crate::Engine::reclone`] does, where it gives members none as a primary would. Says whether it did.
+    /// Makes a complete copy as [`crate::traits::Reclone::reclone`] does, where it gives members none as a primary would. Says whether it did.
     ///
     /// # Errors
     /// As there.

@@ -12,8 +12,8 @@
 //! A server in recovery is the only thing that is ever started, a restarted former primary included: it replays its WAL,
 //! stays in recovery, and becomes writable by a promotion to a new timeline when it is appointed again.
 //!
-//! There is no fence in place: a running primary cannot be made read-only for sessions that exist, so [`Engine::demote`]
-//! says stop it and [`Engine::soft_fence`] refuses. A stop, fast or immediate, acknowledges no commit that waits: its
+//! There is no fence in place: a running primary cannot be made read-only for sessions that exist, so [`crate::traits::Replication::demote`]
+//! says stop it and [`crate::traits::Replication::soft_fence`] refuses. A stop, fast or immediate, acknowledges no commit that waits: its
 //! backend ends without an answer to the client.
 //!
 //! Three connections are kept, all in slots that are reserved for superusers: for orders, for looks, and for commits that must
@@ -67,29 +67,28 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use regent_core::position::WalPosition;
-use regent_core::{EngineKind, MemberId, Position};
-use regent_supervisor::protocol::{Job, Start, StopMode};
-use tokio::time::Instant;
-
-use crate::Engine;
-use crate::config::{Config, Secret};
-use crate::error::{EngineError, Fault};
-use crate::examine::Heritage;
-use crate::host::Host;
-use crate::renewal::Renewal;
-use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
-use crate::wire::{self, Certificate, Shown, Wire};
-
 pub use archiving::Archiving;
+use async_trait::async_trait;
 pub use changes::Changes;
 pub use clients::Admission;
 pub(crate) use examine::examine;
 pub use initdb::InitdbArgs;
 use inquiry::Verdict;
 pub use logical::{Compared, Logical, Survey};
+use regent_core::position::WalPosition;
+use regent_core::{EngineKind, MemberId, Position};
+use regent_supervisor::protocol::{Job, Start, StopMode};
 use session::{Call, Kept, Lease, Target};
+use tokio::time::Instant;
+
+use crate::config::{Config, Secret};
+use crate::error::{EngineError, Fault};
+use crate::examine::Heritage;
+use crate::host::Host;
+use crate::renewal::Renewal;
+use crate::traits::*;
+use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
+use crate::wire::{self, Certificate, Shown, Wire};
 /// The local PostgreSQL server.
 pub struct Postgres {
     pub(crate) config: Config,
@@ -215,21 +214,42 @@ impl Memory {
     }
 }
 
-#[async_trait]
-impl Engine for Postgres {
+impl DatabaseEngine for Postgres {
     fn kind(&self) -> EngineKind {
         EngineKind::Postgres
     }
 
-    fn wire(&self) -> &Wire {
-        &self.config.wire
+    fn wal_recovery(&self) -> Option<&dyn WalRecovery> {
+        Some(self)
     }
 
+    fn wal_retention(&self) -> Option<&dyn WalRetention> {
+        Some(self)
+    }
+
+    fn client_control(&self) -> Option<&dyn ClientControl> {
+        Some(self)
+    }
+
+    fn binlog_replication(&self) -> Option<&dyn BinlogReplication> {
+        None
+    }
+
+    fn proxy_protocol(&self) -> Option<&dyn ProxyProtocol> {
+        None
+    }
+}
+
+#[async_trait]
+impl Lifecycle for Postgres {
     async fn prepare_start(&self, host: &dyn Host) -> Result<(), EngineError> {
         self.look_at_programs(host, false).await?;
         self.look_who_served(host).await;
         Ok(())
     }
+
+    /// No start option depends on it.
+    fn note_acknowledge(&self, _acknowledge: regent_core::settings::Acknowledge) {}
 
     fn start(&self) -> Start {
         let mut memory = self.memory();
@@ -252,31 +272,9 @@ impl Engine for Postgres {
         start
     }
 
-    fn renew(&self, made: &Secret) -> Renewal {
-        self.without_password(made, self.start())
-    }
-
-    fn heed(&self, last_words: &str) {
-        if settings::misread(last_words) {
-            self.memory().misread = true;
-        }
-        self.memory().changes.heed(last_words);
-        for (name, least) in settings::too_low(last_words) {
-            tracing::warn!(name, least, "a standby needs at least what its primary had: the lower setting is not taken");
-            self.memory().least.insert(name, least);
-        }
-    }
-
-    fn passwords(&self) -> &dyn crate::Passwords {
-        self
-    }
-
-    fn successor(&self) -> Option<&dyn crate::Successor> {
-        Some(self)
-    }
-
-    fn people(&self) -> &dyn crate::People {
-        self
+    /// A former primary is rewound later instead.
+    async fn start_behind(&self, host: &dyn Host, start: Start, _successor: &Position) -> Result<(), EngineError> {
+        host.ask(regent_supervisor::protocol::Ask::Start(start), crate::READ_LOG).await.map(drop)
     }
 
     fn stop_mode(&self) -> StopMode {
@@ -287,32 +285,8 @@ impl Engine for Postgres {
         self.initialise_now(host, members).await
     }
 
-    async fn reclone(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        self.reclone_now(host, donor).await
-    }
-
-    async fn rewind(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        self.rewind_now(host, donor).await
-    }
-
-    async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &Heritage) -> Result<(), EngineError> {
-        self.adopt_data(host, members, old).await
-    }
-
-    async fn give_back(&self, host: &dyn Host, old: &Heritage) -> Result<(), EngineError> {
-        self.give_data_back(host, old).await
-    }
-
-    fn donation(&self, _stdout: &Path) -> Option<Job> {
-        None
-    }
-
     async fn stopped_position(&self, host: &dyn Host) -> Result<Option<Position>, EngineError> {
         self.stopped_position_now(host).await
-    }
-
-    async fn assist(&self, host: &dyn Host, source: Option<(&str, u16)>) -> Result<bool, EngineError> {
-        self.assist_now(host, source).await
     }
 
     async fn recover(&self, host: &dyn Host, deadline: Duration) -> Result<(), EngineError> {
@@ -321,38 +295,23 @@ impl Engine for Postgres {
         Ok(())
     }
 
-    async fn end_recovery(&self, host: &dyn Host) -> Result<(), EngineError> {
-        self.end_recovery_now(host).await
-    }
+    /// Idle connections do not delay a shutdown.
+    fn disconnect(&self) {}
 
+    async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.checkpoint_now(Call::new("prepare the stop", deadline)).await
+    }
+}
+
+#[async_trait]
+impl Health for Postgres {
     async fn status(&self, deadline: Duration) -> Result<Status, EngineError> {
         let call = Call::new("read the server's state", deadline);
         session::despite_replay(|| self.status_now(call)).await
     }
 
-    async fn end_dead_clients(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.end_dead_clients_now(Call::new("end the sessions of dead clients", deadline)).await
-    }
-
-    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
-        self.counts_now(sizes, Call::new("count", deadline)).await
-    }
-
     async fn review(&self, deadline: Duration) -> Result<(), EngineError> {
         self.review_now(Call::new("look at the databases", deadline)).await
-    }
-
-    async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError> {
-        self.offer_tls(host, Call::new("offer TLS", deadline)).await?;
-        wire::look(EngineKind::Postgres, self.config.port, deadline).await
-    }
-
-    async fn renew_certificate(&self, host: &dyn Host, new: Certificate, deadline: Duration) -> Result<(), EngineError> {
-        self.renew_certificate_now(host, new, Call::new("renew the server's certificate", deadline)).await
-    }
-
-    async fn demand_tls(&self, host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
-        self.demand_tls_now(host, demand, Call::new("change how members are let in", deadline)).await
     }
 
     async fn probe_connect(&self, deadline: Duration) -> Result<(), EngineError> {
@@ -369,6 +328,17 @@ impl Engine for Postgres {
         self.probe_write_now(Call::new("write a probe", deadline)).await
     }
 
+    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
+        self.counts_now(sizes, Call::new("count", deadline)).await
+    }
+
+    fn contents(&self) -> Option<Box<dyn crate::Contents>> {
+        Some(Box::new(contents::Reader::new(self.control.target().clone())))
+    }
+}
+
+#[async_trait]
+impl Replication for Postgres {
     async fn freeze(&self, host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<Held, EngineError> {
         self.freeze_now(host, reach, Call::new("freeze", deadline)).await
     }
@@ -377,35 +347,11 @@ impl Engine for Postgres {
         self.follow_now(upstream, Call::new("follow", deadline)).await
     }
 
-    async fn pass_timelines(&self, host: &dyn Host, next: u32, deadline: Duration) -> Result<(), EngineError> {
-        self.pass_timelines_now(host, next, Call::new("choose the next timeline", deadline)).await
-    }
-
-    async fn tend_archive(&self, host: &dyn Host, deadline: Duration) -> Result<Archiving, EngineError> {
-        self.tend_archive_now(host, Call::new("see to the archive", deadline)).await
-    }
-
-    async fn keep_log(&self, stored: Option<&crate::Stored>, deadline: Duration) -> Result<(), EngineError> {
-        self.keep_log_now(stored, Call::new("keep the WAL for the backups", deadline)).await
-    }
-
-    fn want_changes(&self, wanted: bool) {
-        self.memory().changes.want(wanted);
-    }
-
-    async fn changes(&self, deadline: Duration) -> Result<Option<Changes>, EngineError> {
-        self.changes_now(Call::new("look at the readers of changes", deadline)).await.map(Some)
-    }
-
-    async fn tend_clients(&self, host: &dyn Host, deadline: Duration) -> Result<Admission, EngineError> {
-        self.tend_clients_now(host, Call::new("take the rules for clients", deadline)).await
-    }
-
     async fn promote(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
         self.promote_now(rule, Call::new("promote", deadline)).await
     }
 
-    /// Only the shutdown fences: sessions cannot be made read-only. Call [`Engine::prepare_stop`] before.
+    /// Only the shutdown fences: sessions cannot be made read-only. Call [`crate::traits::Lifecycle::prepare_stop`] before.
     async fn demote(&self, deadline: Duration) -> Result<Demoted, EngineError> {
         self.dismiss_readers(deadline).await;
         // The history of this timeline is needed once the server is stopped, and cannot be read then.
@@ -438,15 +384,10 @@ impl Engine for Postgres {
     async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
         self.replay_blockers_now(Call::new("find what blocks replay", deadline)).await
     }
+}
 
-    fn note_room(&self, free_bytes: u64) {
-        self.memory().room = Some(free_bytes);
-    }
-
-    fn note_replicas_room(&self, free_bytes: Option<u64>) {
-        self.memory().changes.note_replicas_room(free_bytes);
-    }
-
+#[async_trait]
+impl SyncReplication for Postgres {
     async fn attached(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError> {
         self.attached_now(Call::new("read the attached replicas", deadline)).await
     }
@@ -466,21 +407,51 @@ impl Engine for Postgres {
     async fn include(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
         self.include_now(member, Call::new("include a member", deadline)).await
     }
+}
+
+#[async_trait]
+impl Reclone for Postgres {
+    async fn reclone(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
+        self.reclone_now(host, donor).await
+    }
+
+    fn donation(&self, _stdout: &Path) -> Option<Job> {
+        None
+    }
+
+    /// The server itself serves copies.
+    async fn donates(&self, _begins: bool, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Backup for Postgres {
+    fn partial_restore(&self) -> &dyn crate::PartialRestore {
+        self
+    }
 
     fn alone(&self) -> Option<&dyn crate::Alone> {
         Some(self)
     }
 
-    fn parts(&self) -> &dyn crate::Parts {
-        self
+    fn successor(&self) -> Option<&dyn crate::Successor> {
+        Some(self)
     }
 
-    fn partial_restore(&self) -> &dyn crate::PartialRestore {
-        self
+    async fn keep_log(&self, stored: Option<&crate::Stored>, deadline: Duration) -> Result<(), EngineError> {
+        self.keep_log_now(stored, Call::new("keep the WAL for the backups", deadline)).await
+    }
+}
+
+#[async_trait]
+impl Import for Postgres {
+    async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &Heritage) -> Result<(), EngineError> {
+        self.adopt_data(host, members, old).await
     }
 
-    fn contents(&self) -> Option<Box<dyn crate::Contents>> {
-        Some(Box::new(contents::Reader::new(self.control.target().clone())))
+    async fn give_back(&self, host: &dyn Host, old: &Heritage) -> Result<(), EngineError> {
+        self.give_data_back(host, old).await
     }
 
     fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::Outside>> {
@@ -490,8 +461,107 @@ impl Engine for Postgres {
     fn logical(&self, place: &crate::Place, cluster_id: &str) -> Option<Logical> {
         Some(Logical::new(&self.config, self.control.target(), place, cluster_id))
     }
+}
 
-    async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.checkpoint_now(Call::new("prepare the stop", deadline)).await
+impl Accounts for Postgres {
+    fn renew(&self, made: &Secret) -> Renewal {
+        self.without_password(made, self.start())
+    }
+
+    fn passwords(&self) -> &dyn crate::Passwords {
+        self
+    }
+
+    fn people(&self) -> &dyn crate::People {
+        self
+    }
+}
+
+#[async_trait]
+impl Tls for Postgres {
+    fn wire(&self) -> &Wire {
+        &self.config.wire
+    }
+
+    async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError> {
+        self.offer_tls(host, Call::new("offer TLS", deadline)).await?;
+        wire::look(EngineKind::Postgres, self.config.port, deadline).await
+    }
+
+    async fn renew_certificate(&self, host: &dyn Host, new: Certificate, deadline: Duration) -> Result<(), EngineError> {
+        self.renew_certificate_now(host, new, Call::new("renew the server's certificate", deadline)).await
+    }
+
+    /// The agent issues the certificate together with its chain.
+    async fn replace_chain(&self, _host: &dyn Host, _chain: String, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    async fn demand_tls(&self, host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
+        self.demand_tls_now(host, demand, Call::new("change how members are let in", deadline)).await
+    }
+}
+
+#[async_trait]
+impl WalRecovery for Postgres {
+    fn heed(&self, last_words: &str) {
+        if settings::misread(last_words) {
+            self.memory().misread = true;
+        }
+        self.memory().changes.heed(last_words);
+        for (name, least) in settings::too_low(last_words) {
+            tracing::warn!(name, least, "a standby needs at least what its primary had: the lower setting is not taken");
+            self.memory().least.insert(name, least);
+        }
+    }
+
+    async fn assist(&self, host: &dyn Host, source: Option<(&str, u16)>) -> Result<bool, EngineError> {
+        self.assist_now(host, source).await
+    }
+
+    async fn end_recovery(&self, host: &dyn Host) -> Result<(), EngineError> {
+        self.end_recovery_now(host).await
+    }
+
+    async fn rewind(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
+        self.rewind_now(host, donor).await
+    }
+
+    async fn pass_timelines(&self, host: &dyn Host, next: u32, deadline: Duration) -> Result<(), EngineError> {
+        self.pass_timelines_now(host, next, Call::new("choose the next timeline", deadline)).await
+    }
+}
+
+#[async_trait]
+impl WalRetention for Postgres {
+    async fn tend_archive(&self, host: &dyn Host, deadline: Duration) -> Result<Archiving, EngineError> {
+        self.tend_archive_now(host, Call::new("see to the archive", deadline)).await
+    }
+
+    fn want_changes(&self, wanted: bool) {
+        self.memory().changes.want(wanted);
+    }
+
+    async fn changes(&self, deadline: Duration) -> Result<Option<Changes>, EngineError> {
+        self.changes_now(Call::new("look at the readers of changes", deadline)).await.map(Some)
+    }
+
+    fn note_room(&self, free_bytes: u64) {
+        self.memory().room = Some(free_bytes);
+    }
+
+    fn note_replicas_room(&self, free_bytes: Option<u64>) {
+        self.memory().changes.note_replicas_room(free_bytes);
+    }
+}
+
+#[async_trait]
+impl ClientControl for Postgres {
+    async fn tend_clients(&self, host: &dyn Host, deadline: Duration) -> Result<Admission, EngineError> {
+        self.tend_clients_now(host, Call::new("take the rules for clients", deadline)).await
+    }
+
+    async fn end_dead_clients(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.end_dead_clients_now(Call::new("end the sessions of dead clients", deadline)).await
     }
 }

@@ -40,7 +40,7 @@ pub(crate) struct Dialect {
 // === impl Dialect ===
 
 impl Dialect {
-    /// `start` with the file of statements. `made`: see [`crate::Engine::renew`].
+    /// `start` with the file of statements. `made`: see [`crate::traits::Accounts::renew`].
     pub(crate) fn renewal(&self, config: &Config, made: &Secret, mut start: Start) -> Renewal {
         start.files.push(FileContent { path: FILE.into(), text: self.statements(config, made) });
         start.args.push(format!("--init-file={}", config.data_dir.join(FILE).display()));

@@ -143,7 +143,7 @@ pub struct Donor {
     pub bytes: Option<u64>,
     /// Whether its agent sees to the log that it keeps for the copy: it does as the primary.
     pub keeps_log: bool,
-    /// A FIFO from which its donation is read, where [`crate::Engine::donation`] says that there is one.
+    /// A FIFO from which its donation is read, where [`crate::traits::Reclone::donation`] says that there is one.
     pub stream: Option<std::path::PathBuf>,
 }
 

@@ -14,12 +14,11 @@ mod mysql;
 use std::time::Duration;
 
 use async_trait::async_trait;
+pub(crate) use mariadb::Mariadb;
+pub(crate) use mysql::Mysql;
 use regent_core::verify::{Look, Piece, Table, Tables};
 
 use crate::error::EngineError;
-
-pub(crate) use mariadb::Mariadb;
-pub(crate) use mysql::Mysql;
 
 /// Longest statement that looks at rows, in the server.
 pub(crate) const STATEMENT: Duration = Duration::from_secs(1);
@@ -37,7 +36,7 @@ pub trait Contents: Send + Sync {
     /// The next tables after one, `most` of them, in the order of [`Table`]; with all that could be compared.
     ///
     /// # Errors
-    /// As [`crate::Engine::status`].
+    /// As [`crate::traits::Health::status`].
     async fn tables(&self, after: Option<&Table>, most: usize, deadline: Duration) -> Result<Tables, EngineError>;
 
     /// What the server shows of a piece.
@@ -49,7 +48,7 @@ pub trait Contents: Send + Sync {
     /// Whether a replica shows all that this position of its primary's contains.
     ///
     /// # Errors
-    /// As [`crate::Engine::status`].
+    /// As [`crate::traits::Health::status`].
     async fn has_applied(&self, position: &str, deadline: Duration) -> Result<bool, EngineError>;
 
     /// Returns when this primary shows every commit that was in its log when it was called: replicas may show them before, while it

@@ -16,11 +16,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use begun::Begun;
 use jiff::SignedDuration;
 use regent_archive::catalogue::Base;
-use regent_archive::replay as log_files;
 use regent_archive::restore::judge;
-use regent_archive::{BaseId, Manifest, Place, Store};
+use regent_archive::{BaseId, Manifest, Place, Store, replay as log_files};
 use regent_core::{EngineKind, MemberId, Position};
 use regent_engine::alone::Handover;
 use regent_engine::{Alone, EngineError, Fault, Renewal, Secret};
@@ -34,13 +34,11 @@ use super::replay::{self, Interrupted, Restored};
 use super::target::check_version;
 use super::told::Teller;
 use super::{StoreArgs, WishArgs, alone, made, modest};
-use crate::clock;
 use crate::config::Config;
-use crate::kubernetes;
 use crate::marks::{self, Mark};
 use crate::private::Private;
 use crate::source::Source;
-use begun::Begun;
+use crate::{clock, kubernetes};
 
 const SHORT: Duration = Duration::from_secs(60);
 /// Reading everything, or a promotion.
@@ -265,7 +263,9 @@ async fn settle(server: &Private, alone: &dyn Alone, renewal: Renewal) -> Result
         if let Ok(status) = timeout(ASSIST, &mut started).await {
             break status?;
         }
-        if engine.assist(host, None).await.unwrap_or(false) {
+        if let Some(recovery) = engine.wal_recovery()
+            && recovery.assist(host, None).await.unwrap_or(false)
+        {
             let detail = "it was taken within a transaction of many parts, and nobody can tell it any more who sees what: take another snapshot";
             return Err(EngineError::new("start the copy", Fault::Refused, detail));
         }

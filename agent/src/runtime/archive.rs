@@ -32,9 +32,11 @@ impl Prober {
                 self.shared.conditions.archive(0, None);
                 continue;
             }
-            match self.engine.tend_archive(self.shared.host(), LIMIT).await {
-                Ok(archiving) => self.shared.conditions.archive(archiving.left_out, archiving.trouble.as_ref()),
-                Err(error) => tracing::debug!(%error, "The archive of the WAL is not known"),
+            if let Some(wal) = self.engine.wal_retention() {
+                match wal.tend_archive(self.shared.host(), LIMIT).await {
+                    Ok(archiving) => self.shared.conditions.archive(archiving.left_out, archiving.trouble.as_ref()),
+                    Err(error) => tracing::debug!(%error, "The archive of the WAL is not known"),
+                }
             }
             if kept.is_none_or(|at| at.elapsed() >= KEEP) {
                 kept = Some(Instant::now());

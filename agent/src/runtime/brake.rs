@@ -33,7 +33,8 @@ impl Prober {
         if !self.shared.server_up.load(Ordering::Relaxed) {
             return false;
         }
-        let set = self.engine.delay_commits(delay, self.deadline()).await;
+        let Some(binlog) = self.engine.binlog_replication() else { return true };
+        let set = binlog.delay_commits(delay, self.deadline()).await;
         set.inspect_err(|error| tracing::debug!(%error, "The delay of commits may be as it was")).is_ok()
     }
 }

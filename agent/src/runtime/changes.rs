@@ -15,8 +15,8 @@ use regent_core::message::{PeerReply, PeerRequest, Role, ServerStatus};
 use regent_core::state::{Command, HistoryEntry, Outcome};
 use regent_core::view::MemberView;
 use regent_core::{ClusterState, MemberId};
-use regent_engine::Engine;
 use regent_engine::postgres::Changes;
+use regent_engine::traits::DatabaseEngine;
 use regent_supervisor::protocol::Ask;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -45,7 +45,7 @@ pub(crate) struct Told {
 
 struct Keeper {
     shared: Arc<Shared>,
-    engine: Arc<dyn Engine>,
+    engine: Arc<dyn DatabaseEngine>,
     state: watch::Receiver<Arc<ClusterState>>,
     /// What the last look has found to be next, and when a step was taken.
     next: Step,
@@ -53,8 +53,9 @@ struct Keeper {
 }
 
 /// Begins before the server is started for the first time.
-pub(super) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn Engine>, state: watch::Receiver<Arc<ClusterState>>) {
-    engine.want_changes(state.borrow().settings.change_data_capture);
+pub(super) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, state: watch::Receiver<Arc<ClusterState>>) {
+    let Some(wal) = engine.wal_retention() else { return };
+    wal.want_changes(state.borrow().settings.change_data_capture);
     let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));
     let mut keeper = Keeper { shared, engine, state, next: Step::Done, taken: None };
     tokio::spawn(async move {
@@ -89,11 +90,12 @@ impl Told {
 impl Keeper {
     async fn turn(&mut self) {
         let wanted = self.state.borrow().settings.change_data_capture;
-        self.engine.want_changes(wanted);
+        let Some(wal) = self.engine.wal_retention() else { return };
+        wal.want_changes(wanted);
         if !self.shared.server_up.load(Relaxed) {
             return;
         }
-        match self.engine.changes(SQL).await {
+        match wal.changes(SQL).await {
             Ok(Some(changes)) => {
                 self.shared.conditions.note(Source::Readers, changes.trouble.as_ref());
                 *self.shared.changes.server.write().unwrap_or_else(PoisonError::into_inner) = changes;
@@ -108,7 +110,7 @@ impl Keeper {
             self.go_on().await;
         } else {
             self.shared.changes.wait_for(None);
-            self.engine.note_replicas_room(None);
+            wal.note_replicas_room(None);
         }
     }
 
@@ -120,7 +122,9 @@ impl Keeper {
         let primary = state.primary.as_ref().map(|primary| primary.member);
         let replicas =
             views.iter().flatten().filter(|_| primary == Some(self.shared.me)).filter(|view| view.role == Role::Replica);
-        self.engine.note_replicas_room(replicas.filter_map(|view| Some(view.volume?.free_bytes)).min());
+        if let Some(wal) = self.engine.wal_retention() {
+            wal.note_replicas_room(replicas.filter_map(|view| Some(view.volume?.free_bytes)).min());
+        }
         let all: Vec<Standing> =
             members.iter().zip(&views).map(|(member, view)| standing(*member, primary, view.as_ref())).collect();
         let next = next_step(self.shared.me, &all);

@@ -60,12 +60,13 @@ impl Known {
 impl Prober {
     /// Ends with the runtime.
     pub(super) async fn clients(self) {
+        let Some(clients) = self.engine.client_control() else { return };
         loop {
             beat::rest(PERIOD).await;
             if !self.shared.server_up.load(Ordering::Relaxed) {
                 continue;
             }
-            match self.engine.tend_clients(self.shared.host(), LIMIT).await {
+            match clients.tend_clients(self.shared.host(), LIMIT).await {
                 Ok(admission) => {
                     self.shared.conditions.note(Source::Clients, admission.trouble.as_ref());
                     self.shared.clients.rules().own = admission.print;

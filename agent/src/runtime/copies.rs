@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use regent_core::MemberId;
-use regent_engine::{Engine, EngineError, Fault};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{EngineError, Fault};
 use regent_supervisor::protocol::{Ask, Done};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
@@ -58,7 +59,11 @@ impl Drop for Pump {
 }
 
 /// Asks the donor for its stream, where the engine needs one.
-pub(crate) async fn fetch(shared: &Arc<Shared>, engine: &dyn Engine, donor: MemberId) -> Result<Option<Pump>, EngineError> {
+pub(crate) async fn fetch(
+    shared: &Arc<Shared>,
+    engine: &dyn DatabaseEngine,
+    donor: MemberId,
+) -> Result<Option<Pump>, EngineError> {
     let fifo = fifo_path(&shared.run_dir, "fetch");
     if engine.donation(&fifo).is_none() {
         return Ok(None);
@@ -87,7 +92,7 @@ pub(crate) async fn fetch(shared: &Arc<Shared>, engine: &dyn Engine, donor: Memb
 /// Gives a copy of the local server.
 pub(crate) async fn donate(
     shared: Arc<Shared>,
-    engine: Arc<dyn Engine>,
+    engine: Arc<dyn DatabaseEngine>,
     to: MemberId,
 ) -> Result<mpsc::Receiver<io::Result<Bytes>>, String> {
     let fifo = fifo_path(&shared.run_dir, "donate");

@@ -10,7 +10,8 @@ use regent_archive::founding_id;
 use regent_core::Position;
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::view::ClusterView;
-use regent_engine::{Engine, Fault};
+use regent_engine::Fault;
+use regent_engine::traits::DatabaseEngine;
 use regent_supervisor::protocol::{Ask, FileContent};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
@@ -36,7 +37,7 @@ const LONGEST: Duration = Duration::from_secs(300);
 /// The marks that are being written.
 #[derive(Default)]
 pub(crate) struct Cutting {
-    engine: OnceLock<Arc<dyn Engine>>,
+    engine: OnceLock<Arc<dyn DatabaseEngine>>,
     turn: Mutex<Turn>,
 }
 
@@ -57,7 +58,7 @@ struct Marker {
 }
 
 /// For a member with a server.
-pub(super) fn keep(shared: &Shared, engine: &Arc<dyn Engine>) {
+pub(super) fn keep(shared: &Shared, engine: &Arc<dyn DatabaseEngine>) {
     let _first = shared.cutting.engine.set(Arc::clone(engine));
 }
 
@@ -107,7 +108,7 @@ pub(crate) async fn ask(shared: &Arc<Shared>, cluster: &ClusterView, wish: &Cut)
 }
 
 /// Returns once this server has applied everything that was acknowledged before the call, with what it holds then, and the primary's clock.
-async fn catch_up(shared: &Shared, engine: &dyn Engine) -> (Option<Position>, (u64, Instant)) {
+async fn catch_up(shared: &Shared, engine: &dyn DatabaseEngine) -> (Option<Position>, (u64, Instant)) {
     let serves = shared.serving.load(Relaxed);
     let (wanted, clock) = if serves { (None, (clock::wall_ms(), Instant::now())) } else { acknowledged(shared).await };
     loop {

@@ -13,10 +13,11 @@ const DEADLINE: Duration = Duration::from_secs(5);
 
 impl Prober {
     pub(super) async fn dead_clients(self) {
+        let Some(clients) = self.engine.client_control() else { return };
         loop {
             beat::rest(PERIOD).await;
             if self.shared.server_up.load(Ordering::Relaxed)
-                && let Err(error) = self.engine.end_dead_clients(DEADLINE).await
+                && let Err(error) = clients.end_dead_clients(DEADLINE).await
             {
                 tracing::debug!(%error, "Cannot check for dead clients");
             }

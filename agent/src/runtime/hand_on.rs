@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use regent_engine::Engine;
+use regent_engine::traits::DatabaseEngine;
 use rustix::process::{Signal, getpid, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
@@ -18,7 +18,7 @@ const CHANGES: Duration = Duration::from_secs(2);
 const AT_END: Duration = Duration::from_secs(4);
 
 /// Waits for the signal.
-pub(super) fn when_asked(shared: &Arc<Shared>, engine: &Arc<dyn Engine>) {
+pub(super) fn when_asked(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>) {
     let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));
     tokio::spawn(async move {
         let Ok(mut signals) = signal(SignalKind::user_defined1()) else { return };
@@ -35,7 +35,7 @@ pub(super) fn when_asked(shared: &Arc<Shared>, engine: &Arc<dyn Engine>) {
 }
 
 /// The agent of a pod ends now. Where the server has ended before it, there is nothing to do.
-pub(super) async fn at_end(shared: &Shared, engine: &dyn Engine) {
+pub(super) async fn at_end(shared: &Shared, engine: &dyn DatabaseEngine) {
     let left = timeout(AT_END, leave(shared, engine)).await;
     let failed = left.map_or_else(|_| Some("it takes too long".to_owned()), |left| left.err().map(|error| error.to_string()));
     if let Some(error) = failed {
@@ -43,14 +43,16 @@ pub(super) async fn at_end(shared: &Shared, engine: &dyn Engine) {
     }
 }
 
-async fn leave(shared: &Shared, engine: &dyn Engine) -> Result<(), regent_engine::EngineError> {
+async fn leave(shared: &Shared, engine: &dyn DatabaseEngine) -> Result<(), regent_engine::EngineError> {
     if wire::has_door(shared, engine) {
         // Older members' servers may come without TLS, also after a later change of primary.
         shared.wire.leave_open();
         engine.demand_tls(shared.host(), false, CHANGES).await?;
     }
-    if shared.server_up.load(Ordering::Relaxed) {
-        engine.hand_on(true, CHANGES).await?;
+    if shared.server_up.load(Ordering::Relaxed)
+        && let Some(binlog) = engine.binlog_replication()
+    {
+        binlog.hand_on(true, CHANGES).await?;
     }
     tracing::info!("The server is left to the next agent, which may be older");
     Ok(())

@@ -8,7 +8,7 @@ use regent_consensus::PeerHandler;
 use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::view::ClusterView;
-use regent_engine::Engine;
+use regent_engine::traits::DatabaseEngine;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Event, Shared, copies, database_ca, members, passwords, preflight};
@@ -16,7 +16,7 @@ use super::{Event, Shared, copies, database_ca, members, passwords, preflight};
 /// Answers other agents.
 pub(crate) struct Handler {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) engine: Option<Arc<dyn Engine>>,
+    pub(crate) engine: Option<Arc<dyn DatabaseEngine>>,
     /// Pictures of the cluster are large, and all members ask at once: one is made when the one before was sent, and no order waits for more.
     pub(crate) showing: tokio::sync::Mutex<()>,
 }

@@ -8,7 +8,8 @@ use std::time::Duration;
 use anyhow::bail;
 use regent_core::member::Input;
 use regent_core::{Clocks, Deadline, Epoch, Nonce, versions};
-use regent_engine::{Engine, Fault};
+use regent_engine::Fault;
+use regent_engine::traits::DatabaseEngine;
 use regent_supervisor::protocol::{Ask, Done, Exited, Hello, Job};
 use tokio::time::sleep;
 
@@ -24,7 +25,7 @@ const INSPECT_AGAIN: Duration = Duration::from_millis(100);
 /// Turns what the supervisor tells into inputs of the member.
 struct Listener {
     shared: Arc<Shared>,
-    engine: Option<Arc<dyn Engine>>,
+    engine: Option<Arc<dyn DatabaseEngine>>,
     departure: Option<Arc<Departure>>,
     /// From the request to stop until the member leaves.
     delay: Duration,
@@ -36,7 +37,7 @@ struct Listener {
 pub(super) fn connect(
     config: &Config,
     shared: &Arc<Shared>,
-    engine: Option<Arc<dyn Engine>>,
+    engine: Option<Arc<dyn DatabaseEngine>>,
     departure: Option<Arc<Departure>>,
 ) -> anyhow::Result<()> {
     let socket: PathBuf = config.supervisor.as_ref().map(|supervisor| supervisor.socket.clone()).unwrap_or_default();
@@ -95,8 +96,8 @@ impl Listener {
 
     async fn server_ended(&self, exited: &Exited) {
         let starting = !self.shared.server_up.load(Ordering::Relaxed);
-        if let Some(engine) = self.engine.as_ref().filter(|_| starting) {
-            engine.heed(&exited.tail);
+        if let Some(recovery) = self.engine.as_ref().filter(|_| starting).and_then(|engine| engine.wal_recovery()) {
+            recovery.heed(&exited.tail);
         }
         let verdict = self.engine.as_ref().filter(|_| starting).map(|engine| versions::judge_log(engine.kind(), &exited.tail));
         let reason = match (exited.code, exited.signal) {

@@ -9,16 +9,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use regent_engine::Engine;
+use mover::Mover;
+use regent_engine::traits::DatabaseEngine;
 use regent_supervisor::protocol::Ask;
+pub(crate) use take_over::take_over;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
 use crate::config::MoveIn;
-use mover::Mover;
-
-pub(crate) use take_over::take_over;
 
 /// Between two looks whether this member serves.
 const LOOK: Duration = Duration::from_millis(250);
@@ -39,7 +38,7 @@ pub(crate) struct MovingIn {
 }
 
 /// Files that the settings name may have gone long after the take-over, and no database stands still for that.
-pub(super) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn Engine>, move_in: &MoveIn) {
+pub(super) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, move_in: &MoveIn) {
     let place = match move_in.anchors().and_then(|_| move_in.place()) {
         Ok(place) => place,
         Err(why) => return shared.moving_in.say(Some(format!("{why}: mend that and restart the agent, or take `move_in` out"))),

@@ -10,17 +10,18 @@ mod stop;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(super) use address::split_address;
 use regent_core::member::{Op, OpOutcome, SyncOp};
 use regent_core::{ClusterState, MemberId, Position};
-use regent_engine::{Engine, EngineError, Fault, SyncRule};
+use regent_engine::traits::{DatabaseEngine, WalRecovery};
+use regent_engine::{EngineError, Fault, SyncRule};
 use regent_supervisor::protocol::{Ask, Done, Job};
+pub(super) use stop::kill;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::runtime::{Shared, upgrading};
-pub(super) use address::split_address;
-pub(super) use stop::kill;
 
 /// Between two looks whether the agent's account works by now.
 const DENIED_AGAIN: Duration = Duration::from_secs(1);
@@ -41,7 +42,7 @@ pub(super) const SWAP_IN: Duration = Duration::from_secs(3600);
 #[derive(Clone)]
 pub(crate) struct Operator {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) engine: Arc<dyn DatabaseEngine>,
     pub(crate) state: watch::Receiver<Arc<ClusterState>>,
     /// For an orderly stop of the server; then SIGKILL.
     pub(crate) stop_patience: Duration,
@@ -77,7 +78,7 @@ impl Operator {
         match op {
             Op::Initialise => self.initialise().await,
             Op::Start => self.start().await,
-            Op::EndRecovery => self.engine.end_recovery(self.shared.host()).await.map(|()| OpOutcome::Done),
+            Op::EndRecovery => self.wal_recovery()?.end_recovery(self.shared.host()).await.map(|()| OpOutcome::Done),
             Op::Freeze { reach } => self.freeze(reach.as_ref()).await,
             Op::Follow { primary, acknowledges, unsynced, primary_holds, mine } => {
                 let followed = self.follow(primary, (acknowledges, unsynced), primary_holds, mine, superseded).await;
@@ -97,8 +98,8 @@ impl Operator {
     async fn promote(&self, required_acks: u32, timeline: Option<u32>) -> Result<OpOutcome, EngineError> {
         // The coordinator decides when to give up. Its timeout can be one doubling ahead of the state that this member has applied.
         let deadline = PROMOTE.max(self.state.borrow().promotion_timeout() * 2);
-        if let Some(next) = timeline {
-            self.engine.pass_timelines(self.shared.host(), next, deadline).await?;
+        if let Some((next, recovery)) = timeline.zip(self.engine.wal_recovery()) {
+            recovery.pass_timelines(self.shared.host(), next, deadline).await?;
         }
         self.engine.promote(&self.rule(required_acks), deadline).await?;
         self.claim();
@@ -123,6 +124,12 @@ impl Operator {
             Err(error) => (error.to_string(), false),
         };
         OpOutcome::Failed { reason, refused, diverged: false, unknown: !refused }
+    }
+
+    fn wal_recovery(&self) -> Result<&dyn WalRecovery, EngineError> {
+        self.engine
+            .wal_recovery()
+            .ok_or_else(|| EngineError::new("recover", regent_engine::Fault::Server, "this engine has no WAL"))
     }
 
     fn others(&self) -> Vec<MemberId> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use regent_core::MemberId;
 use regent_core::state::ClusterState;
-use regent_engine::Engine;
+use regent_engine::traits::DatabaseEngine;
 use regent_router::RouterHandle;
 use tokio::sync::watch;
 
@@ -22,7 +22,12 @@ const LOOK: Duration = Duration::from_secs(10);
 const ANSWER: Duration = Duration::from_secs(2);
 
 /// Tells the router of them, for as long as the agent runs.
-pub(super) fn keep(config: &Config, engine: &Arc<dyn Engine>, state: watch::Receiver<Arc<ClusterState>>, router: RouterHandle) {
+pub(super) fn keep(
+    config: &Config,
+    engine: &Arc<dyn DatabaseEngine>,
+    state: watch::Receiver<Arc<ClusterState>>,
+    router: RouterHandle,
+) {
     if !config.tell_client_addresses {
         return;
     }
@@ -46,12 +51,13 @@ fn servers(state: &ClusterState) -> Vec<(MemberId, String)> {
     state.databases().map(|(member, info)| (member, info.database_address.clone())).collect()
 }
 
-async fn ask(engine: &dyn Engine, servers: Vec<(MemberId, String)>, known: &BTreeSet<String>) -> BTreeSet<String> {
+async fn ask(engine: &dyn DatabaseEngine, servers: Vec<(MemberId, String)>, known: &BTreeSet<String>) -> BTreeSet<String> {
     let mut takes = BTreeSet::new();
+    let Some(proxy) = engine.proxy_protocol() else { return takes };
     for (member, address) in servers {
         let Ok((host, port)) = split_address(&address) else { continue };
         // One that does not answer is as it was.
-        let told = engine.takes_origins(member, (&host, port), ANSWER).await;
+        let told = proxy.takes_origins(member, (&host, port), ANSWER).await;
         if told.unwrap_or_else(|_| known.contains(&address)) {
             takes.insert(address);
         }

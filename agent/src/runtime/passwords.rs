@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use regent_consensus::CallError;
-use regent_core::ClusterState;
-use regent_core::Reason;
 use regent_core::compat::NEW_PASSWORDS;
 use regent_core::member::Input;
 use regent_core::message::{Passwords, PeerReply, PeerRequest};
-use regent_engine::{Engine, EngineError, Secret, check_member, proof};
+use regent_core::{ClusterState, Reason};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{EngineError, Secret, check_member, proof};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -44,7 +44,7 @@ pub(crate) struct Changing(RwLock<String>);
 
 struct Keeper {
     shared: Arc<Shared>,
-    engine: Arc<dyn Engine>,
+    engine: Arc<dyn DatabaseEngine>,
     state: watch::Receiver<Arc<ClusterState>>,
     served: bool,
     /// An old password may be good still.
@@ -60,7 +60,7 @@ fn pending(why: &str) -> String {
 }
 
 /// Keeps the accounts as the files say.
-pub(super) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn Engine>, state: watch::Receiver<Arc<ClusterState>>) {
+pub(super) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, state: watch::Receiver<Arc<ClusterState>>) {
     let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));
     let mut keeper = Keeper { shared, engine, state, served: false, untidy: false, changed: false, anew: None };
     tokio::spawn(async move {
@@ -73,7 +73,7 @@ pub(super) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn Engine>, state: watch:
 }
 
 /// Answers a primary that asks how far this member is, or a replica that asks its primary.
-pub(super) async fn answer(shared: &Shared, engine: Option<&Arc<dyn Engine>>, nonce: u64, asked: &str) -> PeerReply {
+pub(super) async fn answer(shared: &Shared, engine: Option<&Arc<dyn DatabaseEngine>>, nonce: u64, asked: &str) -> PeerReply {
     // A witness has no accounts.
     let Some(engine) = engine else { return PeerReply::Passwords(Passwords { knows: true, uses: true }) };
     let own = engine.passwords().own().map(Clone::clone);

@@ -6,7 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use regent_api::{ActError, NewPassword};
-use regent_engine::{Engine, Fault, Secret};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{Fault, Secret};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -25,14 +26,14 @@ const LATEST: u64 = 3600;
 /// The way to the accounts.
 #[derive(Default)]
 pub(crate) struct People {
-    engine: OnceLock<Arc<dyn Engine>>,
+    engine: OnceLock<Arc<dyn DatabaseEngine>>,
     changed: Notify,
     /// Where the settings have the passwords with which accounts begin, also after a restore.
     first: OnceLock<Vec<(String, PathBuf)>>,
 }
 
 /// Ends old passwords when their time has come, wherever the primary is by then.
-pub(super) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn Engine>, config: &Config) {
+pub(super) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, config: &Config) {
     let _first = shared.people.first.set(first_passwords(config));
     let _first = shared.people.engine.set(Arc::clone(engine));
     let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));

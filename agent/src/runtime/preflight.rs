@@ -10,7 +10,8 @@ use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::preflight::{self, Check, LIMIT, Readiness};
 use regent_core::state::Phase;
 use regent_core::{MemberId, Position};
-use regent_engine::{Engine, EngineError, Status};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{EngineError, Status};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,7 +29,7 @@ const NAMED: usize = 3;
 #[derive(Clone)]
 pub(crate) struct Preflight {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) engine: Option<Arc<dyn Engine>>,
+    pub(crate) engine: Option<Arc<dyn DatabaseEngine>>,
 }
 
 // === impl Preflight ===
@@ -86,7 +87,7 @@ impl Preflight {
 }
 
 /// Checks the local server.
-pub(super) async fn answer(engine: Option<&dyn Engine>, check: Check) -> Readiness {
+pub(super) async fn answer(engine: Option<&dyn DatabaseEngine>, check: Check) -> Readiness {
     let Some(engine) = engine else { return Readiness::Blocked("a witness has no database".to_owned()) };
     let checked = match check {
         Check::Primary => check_primary(engine).await,
@@ -96,7 +97,7 @@ pub(super) async fn answer(engine: Option<&dyn Engine>, check: Check) -> Readine
 }
 
 /// Waits for the writes that are running now, as a demotion would, but without holding up new ones.
-async fn check_primary(engine: &dyn Engine) -> Result<Readiness, EngineError> {
+async fn check_primary(engine: &dyn DatabaseEngine) -> Result<Readiness, EngineError> {
     let until = Instant::now() + LIMIT;
     // A maintenance script may have disabled an event just now.
     super::scheduled_events::record(engine).await;
@@ -114,7 +115,7 @@ async fn check_primary(engine: &dyn Engine) -> Result<Readiness, EngineError> {
     Ok(Readiness::Blocked(lasting.join(", ")))
 }
 
-async fn check_replica(engine: &dyn Engine, position: &Position) -> Result<Readiness, EngineError> {
+async fn check_replica(engine: &dyn DatabaseEngine, position: &Position) -> Result<Readiness, EngineError> {
     let until = Instant::now() + LIMIT;
     loop {
         let status = engine.status(QUERY).await?;

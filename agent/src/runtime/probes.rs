@@ -23,7 +23,8 @@ use regent_core::message::Receiver;
 use regent_core::pace::REST;
 use regent_core::verify::may_leave;
 use regent_core::view::VolumeView;
-use regent_engine::{Engine, EngineError, Fault, Status};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{EngineError, Fault, Status};
 use regent_supervisor::protocol::{Ask, Done};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -56,7 +57,7 @@ const ATTACHED_SOON_FOR: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(crate) struct Prober {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) engine: Arc<dyn DatabaseEngine>,
     pub(crate) state: watch::Receiver<Arc<ClusterState>>,
 }
 
@@ -233,7 +234,9 @@ impl Prober {
             self.shared.disk_answers.store(!late, Ordering::Relaxed);
             match probed {
                 Ok(Done::Probed { free_bytes, size_bytes, .. }) => {
-                    self.engine.note_room(free_bytes);
+                    if let Some(wal) = self.engine.wal_retention() {
+                        wal.note_room(free_bytes);
+                    }
                     self.shared.volume.send_replace(Some(VolumeView { size_bytes, free_bytes }));
                     self.shared.conditions.note(Source::Disk, self.too_full(free_bytes).as_ref());
                 }
@@ -320,7 +323,8 @@ impl Prober {
     /// Clients may have taken all connections, and a replica that lost its stream gets in no more.
     async fn keep_places(&self) {
         if self.shared.server_up.load(Ordering::Relaxed)
-            && let Err(error) = self.engine.keep_places(self.shared.shut_out.load(Ordering::Relaxed), self.deadline()).await
+            && let Some(binlog) = self.engine.binlog_replication()
+            && let Err(error) = binlog.keep_places(self.shared.shut_out.load(Ordering::Relaxed), self.deadline()).await
         {
             tracing::debug!(%error, "Replicas may find no place");
         }

@@ -5,7 +5,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use regent_engine::{Engine, Renewal, Secret};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{Renewal, Secret};
 
 use crate::config::{Config, read_given};
 
@@ -38,7 +39,7 @@ impl Lost {
     }
 
     /// The start that replaces them, if they are lost.
-    pub(crate) fn take(&self, engine: &dyn Engine) -> Option<Renewal> {
+    pub(crate) fn take(&self, engine: &dyn DatabaseEngine) -> Option<Renewal> {
         let made = self.made.as_ref().filter(|_| self.found.swap(false, Ordering::Relaxed))?;
         Some(engine.renew(made))
     }

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use regent_engine::Engine;
+use regent_engine::traits::DatabaseEngine;
 
 use super::beat;
 use super::probes::Prober;
@@ -12,8 +12,10 @@ const PERIOD: Duration = Duration::from_secs(2);
 /// Short, because the health probes share the connection.
 const DEADLINE: Duration = Duration::from_millis(500);
 
-pub(super) async fn record(engine: &dyn Engine) {
-    if let Err(error) = engine.record_events(DEADLINE).await {
+pub(super) async fn record(engine: &dyn DatabaseEngine) {
+    if let Some(binlog) = engine.binlog_replication()
+        && let Err(error) = binlog.record_events(DEADLINE).await
+    {
         tracing::debug!(%error, "The disabled events are recorded later");
     }
 }

@@ -21,18 +21,19 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+pub(crate) use known::Known;
 use regent_core::line::{Kin, Line};
 use regent_core::message::{Announce, Renew, Report};
 use regent_core::state::{Command, Phase};
 use regent_core::{ClusterState, Epoch, MemberId};
-use regent_engine::{Engine, EngineError, Fault, Outside};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{EngineError, Fault, Outside};
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::site::Site;
 use super::{Event, Shared};
 use crate::clock::wall_ms;
-pub(crate) use known::Known;
 
 /// A look.
 const LOOK: Duration = Duration::from_secs(2);
@@ -48,7 +49,7 @@ const LOOK_SELDOM: Duration = Duration::from_secs(30);
 /// Of this member; idle unless it leads.
 pub(crate) struct StandBy {
     shared: Arc<Shared>,
-    engine: Arc<dyn Engine>,
+    engine: Arc<dyn DatabaseEngine>,
     /// With the address that it is for.
     outside: RwLock<Option<(String, Arc<dyn Outside>)>>,
     /// When this agent began, Unix time in ms.
@@ -70,7 +71,7 @@ struct Turn {
 
 impl StandBy {
     /// None where the settings name no server outside, or this engine cannot follow one.
-    pub(super) fn start(shared: &Arc<Shared>, engine: &Arc<dyn Engine>) -> Option<Arc<Self>> {
+    pub(super) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>) -> Option<Arc<Self>> {
         let known = shared.outside.as_ref()?;
         let (shared, engine, is_site) = (Arc::clone(shared), Arc::clone(engine), known.site.is_some());
         let this = Arc::new(Self { shared, engine, outside: RwLock::default(), began_ms: wall_ms(), changing: Mutex::default() });

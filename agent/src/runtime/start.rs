@@ -11,36 +11,35 @@ use regent_api::Metrics as Figures;
 use regent_consensus::{Consensus, Holder, Options, Timings, Tls, certs};
 use regent_core::member::{Input, Member, MemberConfig, Record};
 use regent_core::{EngineKind, MemberId};
-use regent_engine::{Engine, Mariadb, Mysql, Postgres};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{Mariadb, Mysql, Postgres};
 use regent_router::{Router, RouterOptions, Speaks};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::hand_on;
 use super::handler::Handler;
 use super::joining::{self, Place};
 use super::leaving::{self, Departure};
-use super::members;
 use super::passwords::{self, Changing};
 use super::probes::Prober;
 use super::renewal::Lost;
-use super::restoring;
 use super::routing::Routing;
 use super::span::FailoverSpan;
-use super::{Event, QUEUE, Runtime, Shared, alone, certificate, changes, listener, snapshot, stand_by, wire};
+use super::{
+    Event, QUEUE, Runtime, Shared, alone, certificate, changes, hand_on, listener, members, restoring, snapshot, stand_by, wire,
+};
 use crate::api_certificates::ApiCertificates;
 use crate::at_home::AtHome;
 use crate::backend::{self, AgentBackend};
 use crate::conditions::Conditions;
 use crate::config::{Config, TlsFiles};
-use crate::exchange;
 use crate::kubernetes::{InPod, Outside};
 use crate::logs::LogControl;
 use crate::metrics::Metrics;
 use crate::record_file::RecordFile;
-use crate::reserve;
+use crate::{exchange, reserve};
 
 /// Routers' limits: far above what a member's server takes.
 const CONNECTIONS_MAX: usize = 20_000;
@@ -254,7 +253,7 @@ fn share(config: &Config, place: &Place, in_pod: Option<&InPod>, events: mpsc::S
 }
 
 /// The engine of the member's own server.
-pub(crate) fn make_engine(config: &Config, me: MemberId) -> anyhow::Result<Option<Arc<dyn Engine>>> {
+pub(crate) fn make_engine(config: &Config, me: MemberId) -> anyhow::Result<Option<Arc<dyn DatabaseEngine>>> {
     let Some(engine) = config.engine_config(me).map_err(|message| anyhow!(message))? else { return Ok(None) };
     let engine = engine_of(config.engine, engine)?;
     if let Some(move_in) = &config.move_in {
@@ -264,7 +263,7 @@ pub(crate) fn make_engine(config: &Config, me: MemberId) -> anyhow::Result<Optio
 }
 
 /// The engine of a server that is described by `config`.
-pub(crate) fn engine_of(kind: EngineKind, config: regent_engine::Config) -> anyhow::Result<Arc<dyn Engine>> {
+pub(crate) fn engine_of(kind: EngineKind, config: regent_engine::Config) -> anyhow::Result<Arc<dyn DatabaseEngine>> {
     Ok(match kind {
         EngineKind::Mysql => Arc::new(Mysql::new(config)?),
         EngineKind::Mariadb => Arc::new(Mariadb::new(config)?),
@@ -324,7 +323,7 @@ async fn start_consensus(
     config: &Config,
     place: &Place,
     shared: &Arc<Shared>,
-    engine: Option<Arc<dyn Engine>>,
+    engine: Option<Arc<dyn DatabaseEngine>>,
 ) -> anyhow::Result<Consensus> {
     alone::obey(config, place).await?;
     let peers = config.members.iter().filter(|member| member.id != place.id.0);
@@ -391,7 +390,7 @@ fn write_records(file: RecordFile, shared: &Arc<Shared>, record: Record) -> watc
 
 /// A pod's end reaches us through the supervisor: sidecars are told to stop after the database's container has ended. A signal to
 /// the agent alone is its upgrade; the server runs on, and the next agent takes the lease over.
-fn watch_signals(shared: &Arc<Shared>, departure: Option<&Arc<Departure>>, engine: Option<&Arc<dyn Engine>>) {
+fn watch_signals(shared: &Arc<Shared>, departure: Option<&Arc<Departure>>, engine: Option<&Arc<dyn DatabaseEngine>>) {
     use tokio::signal::unix::{SignalKind, signal};
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
         let (shared, departure, engine) = (Arc::clone(shared), departure.cloned(), engine.cloned());

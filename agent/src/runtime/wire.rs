@@ -20,7 +20,8 @@ use futures_util::future::join_all;
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::server_settings::plain_name;
 use regent_core::{ClusterState, EngineKind, MemberId, ServerTls};
-use regent_engine::{Authority, Certificate, DatabaseCa, Engine, EngineError, Fault, Shown};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{Authority, Certificate, DatabaseCa, EngineError, Fault, Shown};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -79,7 +80,7 @@ pub(super) struct Certifier {
 /// Keeps all of it up to date.
 pub(super) struct Keeper {
     shared: Arc<Shared>,
-    engine: Arc<dyn Engine>,
+    engine: Arc<dyn DatabaseEngine>,
     state: watch::Receiver<Arc<ClusterState>>,
     certifier: Certifier,
     /// Of which generation the own server was looked at, and when. No generation: its certificate has changed since.
@@ -136,7 +137,7 @@ impl Told {
 ///
 /// # Errors
 /// [`Fault::Refused`]: its agent does not tell yet. An older agent tells nothing, and that is an answer.
-pub(super) async fn meet(shared: &Shared, engine: &dyn Engine, member: MemberId) -> Result<(), EngineError> {
+pub(super) async fn meet(shared: &Shared, engine: &dyn DatabaseEngine, member: MemberId) -> Result<(), EngineError> {
     if let Some(outside) = shared.outside.as_ref().filter(|_| member.is_outside()) {
         outside.meet(engine)?;
     }
@@ -156,12 +157,12 @@ pub(super) async fn meet(shared: &Shared, engine: &dyn Engine, member: MemberId)
 
 /// Whether this member's server can be told how members come. Accounts can be changed on a primary only, and new members' are made without;
 /// PostgreSQL's rules are each server's own.
-pub(super) fn has_door(shared: &Shared, engine: &dyn Engine) -> bool {
+pub(super) fn has_door(shared: &Shared, engine: &dyn DatabaseEngine) -> bool {
     let own_rules = engine.kind() == EngineKind::Postgres && shared.server_up.load(Ordering::Relaxed);
     own_rules || shared.serving.load(Ordering::Relaxed)
 }
 
-async fn ask(shared: &Shared, engine: &dyn Engine, member: MemberId) {
+async fn ask(shared: &Shared, engine: &dyn DatabaseEngine, member: MemberId) {
     if let Ok(PeerReply::Member(view)) = shared.consensus().call(member, PeerRequest::MemberStatus, ANSWERS).await {
         shared.clients.learn(member, view.client_rules);
         shared.wire.learn(member, view.server_tls.as_deref());
@@ -192,7 +193,7 @@ impl Shared {
 
 impl Certifier {
     /// Gives the server a certificate for its next start.
-    pub(super) fn new(config: &Config, me: MemberId, engine: &dyn Engine) -> anyhow::Result<Self> {
+    pub(super) fn new(config: &Config, me: MemberId, engine: &dyn DatabaseEngine) -> anyhow::Result<Self> {
         let file = config.directory.join("server-ca.pem");
         let authority = Authority::open(&file).with_context(|| format!("cannot read or write {}", file.display()))?;
         let info = config.own_info();
@@ -252,7 +253,7 @@ impl Certifier {
 impl Keeper {
     pub(super) fn new(
         shared: &Arc<Shared>,
-        engine: &Arc<dyn Engine>,
+        engine: &Arc<dyn DatabaseEngine>,
         state: watch::Receiver<Arc<ClusterState>>,
         certifier: Certifier,
     ) -> Self {

@@ -201,7 +201,8 @@ impl<'a> Work<'a> {
         server.start_with_all_settings().await.context("the new version does not start with the present settings")?;
         if let Some(newest) = newest {
             // Whoever remembers the history of a number must not take another one for it.
-            server.engine().pass_timelines(server.host(), newest.saturating_add(LEFT_OUT), SHORT).await?;
+            let recovery = server.engine().wal_recovery().context("this engine has no timelines")?;
+            recovery.pass_timelines(server.host(), newest.saturating_add(LEFT_OUT), SHORT).await?;
         }
         successor(&server)?.look_around(LONG).await?;
         successor(&server)?.restore_carried(&old.lineage, LONG).await?;

@@ -20,12 +20,10 @@ use super::relay::STATEMENT;
 use super::state::{Snapshot, parse, reached};
 use crate::config::{Config, Secret};
 use crate::error::{EngineError, Fault};
-use crate::first_start;
 use crate::host::Host;
-use crate::my_homes;
 use crate::my_session::{Call, Session, literal};
-use crate::people;
 use crate::types::Donor;
+use crate::{first_start, my_homes, people};
 
 /// For work whose size is known.
 const SHORT_JOB: Duration = Duration::from_secs(120);
@@ -43,7 +41,7 @@ const LOOK_AT_REDO: &str = "--log-copy-interval=10";
 /// Where a copy was taken; the second name is that of MariaDB before 11.1.
 const POSITION_FILES: [&str; 2] = ["mariadb_backup_binlog_info", "xtrabackup_binlog_info"];
 
-/// See [`crate::Engine::initialise`].
+/// See [`crate::traits::Lifecycle::initialise`].
 pub(super) async fn initialise(host: &dyn Host, config: &Config, members: &[MemberId]) -> Result<(), EngineError> {
     const DOING: &str = "initialise the data directory";
     first_start::begin(host).await?;
@@ -84,7 +82,7 @@ fn scripts(config: &Config, owner: &Secret) -> first_start::Scripts {
     first_start::family_scripts(config, "mariadb", &config.run_dir.join("mariadb.sock"), launch::start(config), &alone, owner)
 }
 
-/// See [`crate::Engine::donation`].
+/// See [`crate::traits::Reclone::donation`].
 pub(super) fn donation(config: &Config, stdout: &Path) -> Job {
     let run = config.run_dir.display();
     let file = config.run_dir.join("donation.cnf");
@@ -106,7 +104,7 @@ pub(super) fn donation(config: &Config, stdout: &Path) -> Job {
     job
 }
 
-/// See [`crate::Engine::reclone`].
+/// See [`crate::traits::Reclone::reclone`].
 pub(super) async fn reclone(host: &dyn Host, config: &Config, donor: &Donor) -> Result<(), EngineError> {
     const DOING: &str = "copy the donor";
     let Some(stream) = &donor.stream else {

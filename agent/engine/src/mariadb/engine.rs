@@ -17,19 +17,46 @@ use crate::examine::Heritage;
 use crate::host::Host;
 use crate::my_session::{APPLY, Call};
 use crate::renewal::Renewal;
+use crate::traits::*;
 use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
 use crate::wire::{self, Certificate, Shown, Wire};
-use crate::{Engine, my_blockers, my_clients, my_kept_log, my_lock, my_tls};
+use crate::{my_blockers, my_clients, my_kept_log, my_lock, my_tls};
 
-#[async_trait]
-impl Engine for Mariadb {
+impl DatabaseEngine for Mariadb {
     fn kind(&self) -> EngineKind {
         EngineKind::Mariadb
     }
 
-    fn wire(&self) -> &Wire {
-        &self.config.wire
+    fn wal_recovery(&self) -> Option<&dyn WalRecovery> {
+        None
     }
+
+    fn wal_retention(&self) -> Option<&dyn WalRetention> {
+        None
+    }
+
+    fn client_control(&self) -> Option<&dyn ClientControl> {
+        None
+    }
+
+    fn binlog_replication(&self) -> Option<&dyn BinlogReplication> {
+        Some(self)
+    }
+
+    fn proxy_protocol(&self) -> Option<&dyn ProxyProtocol> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl Lifecycle for Mariadb {
+    /// The start does not depend on the server version.
+    async fn prepare_start(&self, _host: &dyn Host) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    /// No start option depends on it.
+    fn note_acknowledge(&self, _acknowledge: regent_core::settings::Acknowledge) {}
 
     fn start(&self) -> Start {
         self.replayed.store(false, Ordering::Relaxed);
@@ -45,65 +72,12 @@ impl Engine for Mariadb {
         replaced::start(host, &self.config, start, successor).await
     }
 
-    fn renew(&self, made: &Secret) -> Renewal {
-        accounts::DIALECT.renewal(&self.config, made, self.start())
-    }
-
-    fn passwords(&self) -> &dyn crate::Passwords {
-        self
-    }
-
-    fn people(&self) -> &dyn crate::People {
-        self
-    }
-
     fn stop_mode(&self) -> StopMode {
         StopMode::Term
     }
 
-    fn alone(&self) -> Option<&dyn crate::Alone> {
-        Some(self)
-    }
-
-    fn parts(&self) -> &dyn crate::Parts {
-        self
-    }
-
-    fn partial_restore(&self) -> &dyn crate::PartialRestore {
-        &self.parts
-    }
-
-    fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::Outside>> {
-        Some(Box::new(outside::Server::new(&self.config, place)))
-    }
-
-    fn contents(&self) -> Option<Box<dyn crate::Contents>> {
-        Some(Box::new(crate::verify::Mariadb::new(self.logged.clone())))
-    }
-
     async fn initialise(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
         copy::initialise(host, &self.config, members).await
-    }
-
-    async fn reclone(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        copy::reclone(host, &self.config, donor).await
-    }
-
-    async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &Heritage) -> Result<(), EngineError> {
-        self.adopt_data(host, members, &old.gtid_state).await
-    }
-
-    async fn give_back(&self, host: &dyn Host, _old: &Heritage) -> Result<(), EngineError> {
-        self.give_data_back(host).await
-    }
-
-    fn donation(&self, stdout: &Path) -> Option<Job> {
-        Some(copy::donation(&self.config, stdout))
-    }
-
-    async fn donates(&self, begins: bool, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("prepare a donation", deadline);
-        receive::apply_alone(&mut *self.control(&call).await?, &call, begins).await
     }
 
     async fn stopped_position(&self, _host: &dyn Host) -> Result<Option<Position>, EngineError> {
@@ -114,6 +88,17 @@ impl Engine for Mariadb {
         self.apply_received(host, deadline).await
     }
 
+    /// Idle connections do not delay a shutdown.
+    fn disconnect(&self) {}
+
+    async fn prepare_stop(&self, _deadline: Duration) -> Result<(), EngineError> {
+        // A demotion stops no server here: read_only is enough, and its crash recovery reads little.
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Health for Mariadb {
     async fn status(&self, deadline: Duration) -> Result<Status, EngineError> {
         let call = Call::new("read the status", deadline);
         let mut sql = self.watch.lock(&call).await?;
@@ -135,30 +120,14 @@ impl Engine for Mariadb {
         self.review_now(Call::new("review the tables", deadline)).await
     }
 
-    async fn keep_log(&self, stored: Option<&crate::Stored>, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("keep the binary logs for the backups", deadline);
-        // A connection of its own: the probe of the server's health must not wait behind this.
-        my_kept_log::keep(&mut self.logged.connect(&call).await?, &call, &self.config, &self.logs, stored).await
-    }
-
-    async fn shown(&self, _host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError> {
-        wire::look(EngineKind::Mariadb, self.config.port, deadline).await
-    }
-
-    async fn renew_certificate(&self, host: &dyn Host, new: Certificate, deadline: Duration) -> Result<(), EngineError> {
-        self.config.wire.renew(host, EngineKind::Mariadb, new).await?;
-        let call = Call::new("renew the server's certificate", deadline);
-        Ok(self.probe.lock(&call).await?.run(&call, "FLUSH LOCAL SSL").await?)
-    }
-
-    async fn demand_tls(&self, _host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("change how members are let in", deadline);
-        Ok(my_tls::demand(&mut *self.control(&call).await?, &call, demand).await?)
-    }
-
     async fn probe_connect(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("open a connection", deadline);
         Ok(self.client.connect(&call).await?.run(&call, "SELECT 1").await?)
+    }
+
+    /// A login is cheap.
+    async fn knock(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.probe_connect(deadline).await
     }
 
     async fn probe_write(&self, deadline: Duration) -> Result<(), EngineError> {
@@ -171,6 +140,19 @@ impl Engine for Mariadb {
         Err(my_lock::explain(failed, write::PROBE, &self.watch, "information_schema.processlist").await)
     }
 
+    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
+        let call = Call::new("count", deadline);
+        // Clients may have taken all places at their own port.
+        crate::my_counts::counts(&self.logged, "information_schema.PROCESSLIST", sizes, &call).await
+    }
+
+    fn contents(&self) -> Option<Box<dyn crate::Contents>> {
+        Some(Box::new(crate::verify::Mariadb::new(self.logged.clone())))
+    }
+}
+
+#[async_trait]
+impl Replication for Mariadb {
     async fn freeze(&self, _host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<Held, EngineError> {
         let call = Call::new("freeze", deadline);
         let mut sql = self.control(&call).await?;
@@ -213,10 +195,6 @@ impl Engine for Mariadb {
         if open { Ok(()) } else { write::end_clients(&mut sql, &call).await }
     }
 
-    async fn record_events(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.events.record(&self.watch, deadline).await
-    }
-
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
         my_clients::close_remote(EngineKind::Mariadb, &self.control, deadline).await
     }
@@ -228,29 +206,14 @@ impl Engine for Mariadb {
     async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
         my_blockers::of_replay(EngineKind::Mariadb, &self.watch, deadline).await
     }
+}
 
-    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
-        let call = Call::new("count", deadline);
-        // Clients may have taken all places at their own port.
-        crate::my_counts::counts(&self.logged, "information_schema.PROCESSLIST", sizes, &call).await
-    }
-
+#[async_trait]
+impl SyncReplication for Mariadb {
     async fn attached(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError> {
         let call = Call::new("list the replicas", deadline);
         let mut sql = self.watch.lock(&call).await?;
         sync::attached(&mut sql, &call).await
-    }
-
-    async fn takes_origins(&self, member: MemberId, at: (&str, u16), deadline: Duration) -> Result<bool, EngineError> {
-        self.takes_ours(member, at, Call::new("ask whether the server takes clients' addresses", deadline)).await
-    }
-
-    async fn delay_commits(&self, delay: Duration, deadline: Duration) -> Result<(), EngineError> {
-        self.brake.set(&self.control, delay, &Call::new("delay commits", deadline)).await
-    }
-
-    async fn keep_places(&self, outside: usize, deadline: Duration) -> Result<(), EngineError> {
-        self.places.keep(&self.control, outside, &Call::new("keep places for replicas", deadline)).await
     }
 
     async fn set_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
@@ -276,6 +239,120 @@ impl Engine for Mariadb {
         let mut sql = self.control(&call).await?;
         sync::include(&mut sql, &call, &self.config, member).await
     }
+}
+
+#[async_trait]
+impl Reclone for Mariadb {
+    async fn reclone(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
+        copy::reclone(host, &self.config, donor).await
+    }
+
+    fn donation(&self, stdout: &Path) -> Option<Job> {
+        Some(copy::donation(&self.config, stdout))
+    }
+
+    async fn donates(&self, begins: bool, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("prepare a donation", deadline);
+        receive::apply_alone(&mut *self.control(&call).await?, &call, begins).await
+    }
+}
+
+#[async_trait]
+impl Backup for Mariadb {
+    fn partial_restore(&self) -> &dyn crate::PartialRestore {
+        &self.parts
+    }
+
+    fn alone(&self) -> Option<&dyn crate::Alone> {
+        Some(self)
+    }
+
+    /// A newer server opens the data as they are.
+    fn successor(&self) -> Option<&dyn crate::Successor> {
+        None
+    }
+
+    async fn keep_log(&self, stored: Option<&crate::Stored>, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("keep the binary logs for the backups", deadline);
+        // A connection of its own: the probe of the server's health must not wait behind this.
+        my_kept_log::keep(&mut self.logged.connect(&call).await?, &call, &self.config, &self.logs, stored).await
+    }
+}
+
+#[async_trait]
+impl Import for Mariadb {
+    async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &Heritage) -> Result<(), EngineError> {
+        self.adopt_data(host, members, &old.gtid_state).await
+    }
+
+    async fn give_back(&self, host: &dyn Host, _old: &Heritage) -> Result<(), EngineError> {
+        self.give_data_back(host).await
+    }
+
+    fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::Outside>> {
+        Some(Box::new(outside::Server::new(&self.config, place)))
+    }
+
+    /// Migration goes by binlog.
+    fn logical(&self, _place: &crate::Place, _cluster_id: &str) -> Option<crate::postgres::Logical> {
+        None
+    }
+}
+
+impl Accounts for Mariadb {
+    fn renew(&self, made: &Secret) -> Renewal {
+        accounts::DIALECT.renewal(&self.config, made, self.start())
+    }
+
+    fn passwords(&self) -> &dyn crate::Passwords {
+        self
+    }
+
+    fn people(&self) -> &dyn crate::People {
+        self
+    }
+}
+
+#[async_trait]
+impl Tls for Mariadb {
+    fn wire(&self) -> &Wire {
+        &self.config.wire
+    }
+
+    async fn shown(&self, _host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError> {
+        wire::look(EngineKind::Mariadb, self.config.port, deadline).await
+    }
+
+    async fn renew_certificate(&self, host: &dyn Host, new: Certificate, deadline: Duration) -> Result<(), EngineError> {
+        self.config.wire.renew(host, EngineKind::Mariadb, new).await?;
+        let call = Call::new("renew the server's certificate", deadline);
+        Ok(self.probe.lock(&call).await?.run(&call, "FLUSH LOCAL SSL").await?)
+    }
+
+    /// The agent issues the certificate together with its chain.
+    async fn replace_chain(&self, _host: &dyn Host, _chain: String, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    async fn demand_tls(&self, _host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("change how members are let in", deadline);
+        Ok(my_tls::demand(&mut *self.control(&call).await?, &call, demand).await?)
+    }
+}
+
+#[async_trait]
+impl BinlogReplication for Mariadb {
+    async fn keep_places(&self, outside: usize, deadline: Duration) -> Result<(), EngineError> {
+        self.places.keep(&self.control, outside, &Call::new("keep places for replicas", deadline)).await
+    }
+
+    async fn delay_commits(&self, delay: Duration, deadline: Duration) -> Result<(), EngineError> {
+        self.brake.set(&self.control, delay, &Call::new("delay commits", deadline)).await
+    }
+
+    async fn record_events(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.events.record(&self.watch, deadline).await
+    }
 
     async fn hand_on(&self, runs_on: bool, deadline: Duration) -> Result<(), EngineError> {
         if !runs_on {
@@ -285,9 +362,11 @@ impl Engine for Mariadb {
         self.brake.set(&self.control, Duration::ZERO, &call).await?;
         self.places.keep(&self.control, 0, &call).await
     }
+}
 
-    async fn prepare_stop(&self, _deadline: Duration) -> Result<(), EngineError> {
-        // A demotion stops no server here: read_only is enough, and its crash recovery reads little.
-        Ok(())
+#[async_trait]
+impl ProxyProtocol for Mariadb {
+    async fn takes_origins(&self, member: MemberId, at: (&str, u16), deadline: Duration) -> Result<bool, EngineError> {
+        self.takes_ours(member, at, Call::new("ask whether the server takes clients' addresses", deadline)).await
     }
 }

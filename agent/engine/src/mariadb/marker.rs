@@ -15,7 +15,7 @@ const MARKER_WAIT: Duration = Duration::from_secs(24 * 3600);
 // === impl Mariadb ===
 
 impl Mariadb {
-    /// See [`crate::Engine::confirm_rule`].
+    /// See [`crate::traits::SyncReplication::confirm_rule`].
     pub(super) async fn prove_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
         let call = Call::new("confirm the rule", deadline);
         let late = || call.error(Fault::Timeout, "no replica acknowledged the marker in time");

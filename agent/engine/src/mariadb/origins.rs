@@ -16,7 +16,7 @@ const LOOK: &str = "SELECT SUBSTRING_INDEX(USER(), '@', -1) AS me, @@GLOBAL.prox
 // === impl Mariadb ===
 
 impl Mariadb {
-    /// See [`crate::Engine::takes_origins`].
+    /// See [`crate::traits::ProxyProtocol::takes_origins`].
     pub(super) async fn takes_ours(&self, member: MemberId, (host, port): (&str, u16), call: Call) -> Result<bool, EngineError> {
         let is_it = |name: &str| plain_name(name).trim_start_matches("loose_") == SETTING;
         if !self.config.server_settings.iter().any(|(name, value)| is_it(name) && !value.trim().is_empty()) {

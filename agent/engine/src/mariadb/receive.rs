@@ -34,7 +34,7 @@ const RETRY: Duration = Duration::from_millis(25);
 /// A receiver is watched this long; later faults show in the status.
 const WATCH: Duration = Duration::from_millis(700);
 
-/// See [`crate::Engine::freeze`].
+/// See [`crate::traits::Replication::freeze`].
 pub(super) async fn freeze(sql: &mut Session, call: &Call, reach: Option<&Position>) -> Result<Held, EngineError> {
     if let Some(Position::Mariadb(goal)) = reach {
         reach_applied(sql, &call.within(call.left() * 3 / 4), &goal.newest_per_domain()).await?;
@@ -145,7 +145,7 @@ pub(super) async fn drain(sql: &mut Session, call: &Call, patience: Duration) ->
     }
 }
 
-/// See [`crate::Engine::donates`]. With several appliers a copy may have prepared transactions that no binlog decides (MDEV-36025). The
+/// See [`crate::traits::Reclone::donates`]. With several appliers a copy may have prepared transactions that no binlog decides (MDEV-36025). The
 /// receiver runs on: else what it has received would be discarded.
 pub(super) async fn apply_alone(sql: &mut Session, call: &Call, alone: bool) -> Result<(), EngineError> {
     let now = Snapshot::read(sql, call).await?;
@@ -156,7 +156,7 @@ pub(super) async fn apply_alone(sql: &mut Session, call: &Call, alone: bool) -> 
     Ok(sql.run(call, &format!("STOP SLAVE SQL_THREAD; {threads}; START SLAVE SQL_THREAD")).await?)
 }
 
-/// See [`crate::Engine::follow`].
+/// See [`crate::traits::Replication::follow`].
 pub(super) async fn follow(sql: &mut Session, call: &Call, config: &Config, upstream: &Upstream) -> Result<(), EngineError> {
     config.wire.follows(upstream.member);
     let trust = config.wire.trust(upstream.member);

@@ -15,7 +15,7 @@ const RECOVER_AGAIN: Duration = Duration::from_millis(100);
 // === impl Mariadb ===
 
 impl Mariadb {
-    /// See [`crate::Engine::recover`].
+    /// See [`crate::traits::Lifecycle::recover`].
     pub(super) async fn apply_received(&self, host: &dyn Host, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("recover what was received", deadline);
         loop {

@@ -26,7 +26,7 @@ const UNKNOWN: &str = "--regent-only-looks";
 /// What it does here, its start need not do.
 const RECOVERY: Duration = Duration::from_secs(12 * 3600);
 
-/// See [`crate::Engine::start_behind`].
+/// See [`crate::traits::Lifecycle::start_behind`].
 pub(super) async fn start(host: &dyn Host, config: &Config, start: Start, successor: &Position) -> Result<(), EngineError> {
     let server = u32::try_from(config.member.0).unwrap_or(u32::MAX);
     let successor_holds = if let Position::Mariadb(held) = successor { held.newest_of(0, server) } else { 0 };

@@ -34,7 +34,7 @@ pub(super) struct Known {
 // === impl Mariadb ===
 
 impl Mariadb {
-    /// See [`crate::Engine::review`].
+    /// See [`crate::traits::Health::review`].
     pub(super) async fn review_now(&self, call: Call) -> Result<(), EngineError> {
         // A session of its own: somebody may hold these tables locked, and the kept ones are never to wait for that.
         let mut sql = self.logged.connect(&call).await?;

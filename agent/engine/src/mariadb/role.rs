@@ -14,7 +14,7 @@ const CLEAN_UP: Duration = Duration::from_secs(10);
 // === impl Mariadb ===
 
 impl Mariadb {
-    /// See [`crate::Engine::promote`].
+    /// See [`crate::traits::Replication::promote`].
     pub(super) async fn become_writable(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("promote", deadline);
         {
@@ -27,7 +27,7 @@ impl Mariadb {
         Ok(())
     }
 
-    /// See [`crate::Engine::demote`].
+    /// See [`crate::traits::Replication::demote`].
     pub(super) async fn stop_writes(&self, deadline: Duration) -> Result<Demoted, EngineError> {
         let call = Call::new("demote", deadline);
         // Refused, not late: a demotion of which nothing is known ends with a killed server.
@@ -49,7 +49,7 @@ impl Mariadb {
         }
     }
 
-    /// See [`crate::Engine::soft_fence`].
+    /// See [`crate::traits::Replication::soft_fence`].
     pub(super) async fn fence(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("fence", deadline);
         let mut sql = self.control(&call).await?;
@@ -85,9 +85,9 @@ impl Mariadb {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Engine as _;
     use crate::config::Config;
     use crate::config::tests::config;
+    use crate::traits::*;
 
     #[tokio::test]
     async fn a_demotion_waits_for_a_write_of_the_agents_own_and_is_refused_when_it_hangs() {

@@ -46,7 +46,7 @@ async fn sessions_of(sql: &mut Session, call: &Call, member: MemberId) -> Result
     Ok(rows.iter().filter(its).filter_map(|row| row.number("id")).collect())
 }
 
-/// See [`crate::Engine::attached`].
+/// See [`crate::traits::SyncReplication::attached`].
 pub(super) async fn attached(sql: &mut Session, call: &Call) -> Result<Vec<Attached>, EngineError> {
     let mut replicas: Vec<Attached> = Vec::new();
     let threads = dump_threads(sql, call).await?;
@@ -87,13 +87,13 @@ async fn end_strangers(sql: &mut Session, call: &Call, threads: &[DumpThread]) -
     Ok(())
 }
 
-/// See [`crate::Engine::set_rule`].
+/// See [`crate::traits::SyncReplication::set_rule`].
 pub(super) async fn set_rule(sql: &mut Session, call: &Call, rule: &SyncRule) -> Result<(), EngineError> {
     let waits = waits(call, rule)?;
     Ok(sql.run(call, &format!("SET GLOBAL rpl_semi_sync_master_enabled={waits}")).await?)
 }
 
-/// The marker of [`crate::Engine::confirm_rule`].
+/// The marker of [`crate::traits::SyncReplication::confirm_rule`].
 ///
 /// Transactions that were flushed before the rule was in force never wait. The marker is flushed after them, and its
 /// acknowledgement covers them, for a replica receives in order; the position is read after that.
@@ -112,7 +112,7 @@ pub(super) async fn position_under_rule(sql: &mut Session, call: &Call) -> Resul
     Ok(Position::Mariadb(now.executed()?))
 }
 
-/// See [`crate::Engine::exclude`].
+/// See [`crate::traits::SyncReplication::exclude`].
 pub(super) async fn exclude(sql: &mut Session, call: &Call, member: MemberId) -> Result<(), EngineError> {
     sql.run(call, &set_lock(member, "LOCK")).await?;
     // All its sessions, not only dump threads: one that logged in just before the lock may ask for the stream a moment later.
@@ -133,7 +133,7 @@ pub(super) async fn exclude(sql: &mut Session, call: &Call, member: MemberId) ->
     Ok(())
 }
 
-/// See [`crate::Engine::include`].
+/// See [`crate::traits::SyncReplication::include`].
 pub(super) async fn include(sql: &mut Session, call: &Call, config: &Config, member: MemberId) -> Result<(), EngineError> {
     let names = [true, false].map(|acknowledges| literal(&receiver_account(member, acknowledges))).join(", ");
     let known = format!("SELECT COUNT(*) AS accounts FROM mysql.global_priv WHERE User IN ({names}) AND Host = '%'");

@@ -35,7 +35,7 @@ const LATE: &str = "AND info REGEXP '^(?s)(\\\\s|/\\\\*.*?\\\\*/|(--|#).*?\\\\n)
     (alter|create|drop|grant|rename|revoke|set\\\\s+statement|truncate)\\\\b' \
     AND time_ms > TIMESTAMPDIFF(MICROSECOND, @closed, SYSDATE(6)) / 1000 - 100";
 
-/// See [`crate::Engine::probe_write`]. The session writes no binlog.
+/// See [`crate::traits::Health::probe_write`]. The session writes no binlog.
 pub(super) async fn probe(sql: &mut Session, call: &Call) -> Result<(), EngineError> {
     // The agent's account could write to a read-only server.
     if !sql.is_writable(call).await? {
@@ -44,7 +44,7 @@ pub(super) async fn probe(sql: &mut Session, call: &Call) -> Result<(), EngineEr
     Ok(sql.run(call, PROBE).await?)
 }
 
-/// See [`crate::Engine::promote`]; the clean-up is the caller's.
+/// See [`crate::traits::Replication::promote`]; the clean-up is the caller's.
 pub(super) async fn promote(sql: &mut Session, call: &Call, rule: &SyncRule) -> Result<(), EngineError> {
     let waits = waits(call, rule)?;
     let mut now = Snapshot::read(sql, call).await?;
@@ -90,7 +90,7 @@ pub(super) async fn settle(sql: &mut Session, call: &Call, events: bool) -> Resu
     if now.channel.is_some() { sql.run(call, "RESET SLAVE ALL").await } else { Ok(()) }
 }
 
-/// See [`crate::Engine::demote`]. With what holds up the writes that `read_only` does not stop.
+/// See [`crate::traits::Replication::demote`]. With what holds up the writes that `read_only` does not stop.
 pub(super) async fn demote(
     sql: &mut Session,
     call: &Call,
@@ -191,7 +191,7 @@ async fn blockers(sql: &mut Session, call: &Call) -> Result<String, EngineError>
     Ok(busy.join("; "))
 }
 
-/// See [`crate::Engine::soft_fence`]. With what holds up the writes that `read_only` does not stop.
+/// See [`crate::traits::Replication::soft_fence`]. With what holds up the writes that `read_only` does not stop.
 pub(super) async fn soft_fence(
     sql: &mut Session,
     call: &Call,

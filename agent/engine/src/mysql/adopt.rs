@@ -4,12 +4,12 @@ use regent_core::MemberId;
 use regent_supervisor::protocol::Ask;
 
 use super::{Mysql, accounts};
-use crate::Engine as _;
 use crate::adoption::{OWN_ACCOUNTS, STATEMENTS, stop, until_up};
 use crate::config::Secret;
 use crate::error::EngineError;
 use crate::host::Host;
 use crate::my_session::Call;
+use crate::traits::*;
 
 const ADOPT: &str = "adopt the data";
 const GIVE_BACK: &str = "give the data back";

@@ -90,7 +90,7 @@ async fn stand_still(session: &mut Session, call: &Call) -> Result<State, Engine
 }
 
 impl Mysql {
-    /// See [`crate::Engine::follow`], of the server outside; `near` is the way there.
+    /// See [`crate::traits::Replication::follow`], of the server outside; `near` is the way there.
     pub(super) async fn go_on_by_position(
         &self,
         state: &State,

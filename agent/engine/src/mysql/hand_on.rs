@@ -18,7 +18,7 @@ fn is_members(source_ca: &str, config: &Config) -> bool {
 
 impl Mysql {
     /// A channel keeps by whose certificate it verifies, and agents that know nothing of it point the channel elsewhere without a word on
-    /// that: the server would refuse every later primary. See [`crate::Engine::hand_on`].
+    /// that: the server would refuse every later primary. See [`crate::traits::BinlogReplication::hand_on`].
     pub(super) async fn forget_certificate(&self, runs_on: bool, call: &Call) -> Result<(), EngineError> {
         let mut session = self.control(call).await?;
         let state = State::read(&mut session, call).await?;

@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use regent_core::Position;
 
-use super::Mysql;
 use super::state::{State, gtids};
-use super::xa;
-use super::{accounts, by_position};
+use super::{Mysql, accounts, by_position, xa};
 use crate::error::{EngineError, Fault};
 use crate::my_session::{Call, Lease, Session, SqlError, literal, seconds};
 use crate::types::{Demoted, SyncRule};
@@ -54,7 +52,7 @@ pub(super) async fn end_torn_group(session: &mut Session, call: &Call) -> Result
 }
 
 impl Mysql {
-    /// See [`crate::Engine::promote`].
+    /// See [`crate::traits::Replication::promote`].
     ///
     /// ```text
     ///   stop receiving ─► all applied ─► stop applying ─► wait for replicas ON ─► writes ON ─► clients in ─► unlogged write
@@ -132,7 +130,7 @@ impl Mysql {
         Ok(())
     }
 
-    /// See [`crate::Engine::demote`]. `offline_mode` is of no use here: it would end the streams of replicas.
+    /// See [`crate::traits::Replication::demote`]. `offline_mode` is of no use here: it would end the streams of replicas.
     pub(super) async fn stop_writes(&self, call: &Call) -> Result<Demoted, EngineError> {
         let mut session = self.control(call).await?;
         let wait = call.left().saturating_sub(RESERVE).as_secs().max(1);
@@ -174,7 +172,7 @@ impl Mysql {
         }
     }
 
-    /// See [`crate::Engine::soft_fence`]. `offline_mode` first: it needs no lock, and ends clients and the streams that could
+    /// See [`crate::traits::Replication::soft_fence`]. `offline_mode` first: it needs no lock, and ends clients and the streams that could
     /// still bring an acknowledgement. A commit that waits then waits for ever: only the kill ends it without committing.
     pub(super) async fn fence(&self, call: &Call) -> Result<(), EngineError> {
         let mut session = match self.control.lock(&call.within(CONTROL_PATIENCE)).await {

@@ -17,17 +17,15 @@ use regent_core::{EngineKind, MemberId};
 use regent_supervisor::protocol::{Ask, Done, FileContent, Job, Tool};
 use tokio::time::Instant;
 
-use super::Mysql;
 use super::donor_relay::DonorRelay;
-use super::{accounts, settings};
+use super::{Mysql, accounts, settings};
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
-use crate::first_start;
 use crate::host::Host;
-use crate::my_homes;
 use crate::my_session::{Call, Session, SqlError, literal};
+use crate::traits::*;
 use crate::types::Donor;
-use crate::{Engine as _, people};
+use crate::{first_start, my_homes, people};
 
 const DOING: &str = "make a copy";
 
@@ -61,7 +59,7 @@ const DONOR_BUSY: &str = " 3634 :";
 const SPARE_BYTES: u64 = 256 << 20;
 
 impl Mysql {
-    /// See [`crate::Engine::initialise`].
+    /// See [`crate::traits::Lifecycle::initialise`].
     pub(super) async fn initialise_data(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
         let doing = "initialise";
         first_start::begin(host).await?;
@@ -112,7 +110,7 @@ impl Mysql {
         Job::Tool { tool: Tool::Mysqld, args, env: Vec::new(), secrets, stdout: None, stdin: None, timeout_ms }
     }
 
-    /// See [`crate::Engine::reclone`].
+    /// See [`crate::traits::Reclone::reclone`].
     pub(super) async fn take_copy(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
         let Found { empty, complete, free } = inspect(host).await?;
         if complete {

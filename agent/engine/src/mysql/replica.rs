@@ -16,9 +16,8 @@ use super::{Mysql, by_position, log_place};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
 use crate::my_session::{APPLY, Call, Session, Target, literal, seconds};
-use crate::my_tls;
 use crate::types::{Held, Upstream};
-use crate::wire;
+use crate::{my_tls, wire};
 
 /// Left for stopping and reading, after waiting for a position.
 pub(super) const RESERVE: Duration = Duration::from_millis(300);
@@ -36,7 +35,7 @@ const ASK_PRIMARY: Duration = Duration::from_secs(2);
 const SOURCE_OFF: &str = "SET GLOBAL rpl_semi_sync_source_enabled = OFF";
 
 impl Mysql {
-    /// See [`crate::Engine::freeze`]. Durable by itself: the server starts with `skip_replica_start`.
+    /// See [`crate::traits::Replication::freeze`]. Durable by itself: the server starts with `skip_replica_start`.
     pub(super) async fn stop_receiving(&self, reach: Option<&Position>, call: &Call) -> Result<Held, EngineError> {
         let mut session = self.control(call).await?;
         if let Some(Position::Mysql(reach)) = reach
@@ -59,7 +58,7 @@ impl Mysql {
         Ok(Held { position: Position::Mysql(state.held()), origin: state.uuid.clone(), unfit })
     }
 
-    /// See [`crate::Engine::recover`]. The applier does not run after a restart, and nobody can be promoted before it is done.
+    /// See [`crate::traits::Lifecycle::recover`]. The applier does not run after a restart, and nobody can be promoted before it is done.
     pub(super) async fn apply_received(&self, call: &Call) -> Result<(), EngineError> {
         let mut session = self.control(call).await?;
         let state = State::read(&mut session, call).await?;
@@ -70,7 +69,7 @@ impl Mysql {
         Ok(())
     }
 
-    /// See [`crate::Engine::follow`].
+    /// See [`crate::traits::Replication::follow`].
     pub(super) async fn receive_from(&self, upstream: &Upstream, call: &Call) -> Result<(), EngineError> {
         if let Ok(mut members) = self.members.lock() {
             members.clone_from(&upstream.members.iter().copied().collect());

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use regent_core::{MemberId, Position};
 
-use super::Mysql;
-use super::accounts;
 use super::primary::rule_sql;
 use super::state::gtids;
+use super::{Mysql, accounts};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
 use crate::my_session::{Call, Row, STRANGER, Session, literal};
@@ -25,7 +24,7 @@ const ATTACHED_SQL: &str = "SELECT t.PROCESSLIST_ID AS id, t.PROCESSLIST_USER AS
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
 impl Mysql {
-    /// See [`crate::Engine::attached`].
+    /// See [`crate::traits::SyncReplication::attached`].
     pub(super) async fn list_attached(&self, call: &Call) -> Result<Vec<Attached>, EngineError> {
         let mut session = self.control(call).await?;
         if self.channel_left.swap(false, Ordering::Relaxed)
@@ -52,7 +51,7 @@ impl Mysql {
         Ok(found)
     }
 
-    /// See [`crate::Engine::set_rule`].
+    /// See [`crate::traits::SyncReplication::set_rule`].
     pub(super) async fn wait_for(&self, rule: &SyncRule, call: &Call) -> Result<(), EngineError> {
         let check = "SELECT @@GLOBAL.rpl_semi_sync_source_enabled AS enabled, \
              @@GLOBAL.rpl_semi_sync_source_wait_for_replica_count AS count";
@@ -64,7 +63,7 @@ impl Mysql {
         if taken { Ok(()) } else { Err(call.error(Fault::Server, "the server did not keep the rule")) }
     }
 
-    /// See [`crate::Engine::confirm_rule`]. The marker has a connection of its own: it may wait long, and `set_rule` must
+    /// See [`crate::traits::SyncReplication::confirm_rule`]. The marker has a connection of its own: it may wait long, and `set_rule` must
     /// get through meanwhile. When an earlier marker still waits, this one fails on its row lock instead of piling up.
     pub(super) async fn commit_marker(&self, call: &Call) -> Result<Position, EngineError> {
         let mut session = self.marker.lock(call).await?;
@@ -77,7 +76,7 @@ impl Mysql {
         Ok(Position::Mysql(gtids(row.text("executed"), call)?))
     }
 
-    /// See [`crate::Engine::exclude`]. Also of a member without an account: there is nothing that could attach.
+    /// See [`crate::traits::SyncReplication::exclude`]. Also of a member without an account: there is nothing that could attach.
     pub(super) async fn lock_out(&self, member: MemberId, call: &Call) -> Result<(), EngineError> {
         let name = replication_account(member);
         let mut session = self.unlogged.lock(call).await?;
@@ -102,7 +101,7 @@ impl Mysql {
         Ok(())
     }
 
-    /// See [`crate::Engine::include`].
+    /// See [`crate::traits::SyncReplication::include`].
     pub(super) async fn let_in(&self, member: MemberId, call: &Call) -> Result<(), EngineError> {
         let mut session = self.unlogged.lock(call).await?;
         // A backup's lock may keep accounts from being changed for hours; most need no change.

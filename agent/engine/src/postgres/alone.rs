@@ -12,10 +12,10 @@ use regent_supervisor::protocol::{Ask, Done, Start};
 use super::directory::For;
 use super::session::{Call, Lease, identifier};
 use super::{Postgres, settings, wal};
-use crate::Engine as _;
 use crate::alone::{Alone, Handover, Replayed};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
+use crate::traits::*;
 use crate::types::{Donor, SyncRule};
 
 /// The supervisor answers within this.

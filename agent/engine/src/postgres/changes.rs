@@ -248,8 +248,8 @@ async fn give_up(session: &mut Lease<'_>, slot: &Slot) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Engine as _;
     use crate::config::tests::config;
+    use crate::traits::*;
 
     #[test]
     fn a_slot_that_is_copied_keeps_no_more_than_the_fullest_replica_has_room_for() {

@@ -48,7 +48,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// See [`crate::Engine::close_clients`].
+    /// See [`crate::traits::Replication::close_clients`].
     pub(super) async fn close_remote_clients(&self, call: Call) -> Result<(), EngineError> {
         let sql = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE {IS_CLIENT} AND client_addr IS NOT NULL AND pg_is_in_recovery()"

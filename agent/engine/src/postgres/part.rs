@@ -12,16 +12,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use regent_supervisor::protocol::FileContent;
+use script::Plan;
 
 use super::session::{Call, Lease, Target, identifier, literal};
 use super::{Postgres, compare, settings};
-use crate::Engine as _;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::part::{Destination, Part, PartialRestore, Report, STAGING, missing, taken};
+use crate::traits::*;
 use crate::types::SyncRule;
-use script::Plan;
 
 const DOING: &str = "restore";
 /// For work that reads or writes the whole part.

@@ -9,10 +9,10 @@ use regent_supervisor::protocol::{Ask, Tool};
 use super::directory::{ask, run_tool};
 use super::session::{Call, identifier};
 use super::{Postgres, hba, settings, subscriptions};
-use crate::Engine as _;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::successor::{Ancestor, Lineage, Successor};
+use crate::traits::*;
 use crate::types::SyncRule;
 
 const DOING: &str = "upgrade the data";

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use regent_core::logical::{Note, Stage, Step, Voucher, distance, next_step, unready};
 use regent_engine::postgres::{Compared, Logical, Survey};
-use regent_engine::{Engine, EngineError, Fault, Finding, Place};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{EngineError, Fault, Finding, Place};
 use tokio::time::Instant;
 
 use super::rest::Rest;
@@ -19,7 +20,7 @@ const SELDOM: Duration = Duration::from_secs(10);
 const COMPARING: Duration = Duration::from_secs(30);
 
 pub(super) struct Mover {
-    engine: Arc<dyn Engine>,
+    engine: Arc<dyn DatabaseEngine>,
     place: Place,
     /// A tool may be running for it.
     pub(super) is_copying: bool,
@@ -62,7 +63,7 @@ fn unverified(database: &str, compared: Option<&Compared>) -> Option<String> {
 // === impl Mover ===
 
 impl Mover {
-    pub(super) fn new(engine: &Arc<dyn Engine>, place: Place) -> Self {
+    pub(super) fn new(engine: &Arc<dyn DatabaseEngine>, place: Place) -> Self {
         Self {
             engine: Arc::clone(engine),
             place,

@@ -57,7 +57,7 @@ impl Operator {
         };
         if rewind {
             tracing::info!(donor = %donor.member, "Rewinding the data to the primary's history");
-            self.engine.rewind(host, &donor).await?;
+            self.wal_recovery()?.rewind(host, &donor).await?;
             if primary.is_outside() {
                 self.claim_copy().await?;
             }

@@ -151,7 +151,8 @@ impl Operator {
             Aid::Find(_) | Aid::EndRecovery | Aid::None => None,
         };
         let source = source.as_ref().map(|(host, port)| (host.as_str(), *port));
-        match self.engine.assist(self.shared.host(), source).await {
+        let Some(recovery) = self.engine.wal_recovery() else { return Ok(false) };
+        match recovery.assist(self.shared.host(), source).await {
             Ok(true) => match aid {
                 Aid::Find(primary) if self.serves(primary).await => {
                     self.shared.send(Event::Member(Box::new(Input::Serves(primary)))).await;

@@ -43,7 +43,9 @@ impl Operator {
 
     /// Where only the kernel may have what was received: what is applied is on disk, and needs no memory after the machine's restart.
     pub(super) async fn settle_and_stop(&self) -> Result<OpOutcome, EngineError> {
-        if let Err(error) = self.engine.hand_on(false, SHORT).await {
+        if let Some(binlog) = self.engine.binlog_replication()
+            && let Err(error) = binlog.hand_on(false, SHORT).await
+        {
             tracing::debug!(%error, "An older agent might not set this server right by itself");
         }
         let unsynced = self.state.borrow().settings.acknowledge == Acknowledge::Memory;

@@ -7,7 +7,8 @@ use std::time::Duration;
 use regent_core::line::{Kin, Line, may_be_replaced};
 use regent_core::state::Beginnings;
 use regent_core::{ClusterState, EngineKind, MemberId, ServerTls};
-use regent_engine::{Engine, EngineError, Fault, Place};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{EngineError, Fault, Place};
 
 use super::line::LineFile;
 use crate::config::MoveIn;
@@ -76,12 +77,12 @@ impl Known {
     ///
     /// # Errors
     /// Nobody takes writes at the other site, or nobody there says by what its server is verified.
-    pub(crate) fn reach(&self, engine: &dyn Engine) -> Result<Place, EngineError> {
+    pub(crate) fn reach(&self, engine: &dyn DatabaseEngine) -> Result<Place, EngineError> {
         self.reach_at(engine, &self.address())
     }
 
     /// The same for any server of the other site's.
-    pub(in crate::runtime) fn reach_at(&self, engine: &dyn Engine, address: &str) -> Result<Place, EngineError> {
+    pub(in crate::runtime) fn reach_at(&self, engine: &dyn DatabaseEngine, address: &str) -> Result<Place, EngineError> {
         let nobody = || {
             let why = "nobody takes writes at the other site: `regentctl list` there says why";
             EngineError::new("find the server outside", Fault::Refused, why)
@@ -93,7 +94,7 @@ impl Known {
     }
 
     /// Has the engine know by what the server at this address is verified.
-    fn vouch(&self, engine: &dyn Engine, address: &str) -> Result<(), EngineError> {
+    fn vouch(&self, engine: &dyn DatabaseEngine, address: &str) -> Result<(), EngineError> {
         let Some(site) = self.site.as_ref().filter(|_| !self.has_ca) else { return Ok(()) };
         let refused = |why: String| EngineError::new("verify the other site's server", Fault::Refused, why);
         engine.wire().learn_site(site.trust(address).map_err(refused)?);
@@ -101,7 +102,7 @@ impl Known {
     }
 
     /// The same for the one that members receive from, and for the own server.
-    pub(in crate::runtime) fn meet(&self, engine: &dyn Engine) -> Result<(), EngineError> {
+    pub(in crate::runtime) fn meet(&self, engine: &dyn DatabaseEngine) -> Result<(), EngineError> {
         let Some(source) = self.source() else { return Ok(()) };
         self.vouch(engine, &source)?;
         let Some(site) = self.site.as_ref().filter(|_| !self.has_ca) else { return Ok(()) };
@@ -202,7 +203,7 @@ impl Known {
     }
 
     /// Has the member's own server know by what that one is verified. Where that cannot be read, there is no [`Known`], and nobody connects.
-    pub(in crate::runtime) fn introduce(engine: &dyn Engine, move_in: &MoveIn) {
+    pub(in crate::runtime) fn introduce(engine: &dyn DatabaseEngine, move_in: &MoveIn) {
         let anchors = move_in.anchors().ok().flatten();
         if move_in.site.is_some() && anchors.as_ref().is_none_or(|anchors| anchors.trim().is_empty()) {
             // The agents there tell.

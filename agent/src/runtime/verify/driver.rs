@@ -12,7 +12,8 @@ use regent_core::verify::{
     Ask, Difference, Pass, Piece, Question, Reply, Seen, Table, Told, Verdict, VerifyView, judge, may_leave,
 };
 use regent_core::{ClusterState, Epoch, MemberId};
-use regent_engine::{Contents, Engine};
+use regent_engine::Contents;
+use regent_engine::traits::DatabaseEngine;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -49,7 +50,7 @@ struct Driver {
 }
 
 /// Begins to compare, and to answer others.
-pub(in crate::runtime) fn start(shared: &Arc<Shared>, engine: &dyn Engine, state: watch::Receiver<Arc<ClusterState>>) {
+pub(in crate::runtime) fn start(shared: &Arc<Shared>, engine: &dyn DatabaseEngine, state: watch::Receiver<Arc<ClusterState>>) {
     let Some(contents) = engine.contents().map(Arc::from) else { return };
     let contents: Arc<dyn Contents> = Arc::clone(shared.verify.contents.get_or_init(|| contents));
     if shared.verify.percent <= 0.0 {

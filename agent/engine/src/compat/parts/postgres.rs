@@ -7,12 +7,12 @@ use async_trait::async_trait;
 use regent_supervisor::protocol::{Job, Tool};
 
 use super::{Parts, job};
-use crate::Engine as _;
 use crate::error::EngineError;
 use crate::part::{Part, missing, taken};
 use crate::postgres::Postgres;
 use crate::postgres::part::way;
 use crate::postgres::session::{Call, identifier, literal};
+use crate::traits::*;
 use crate::types::SyncRule;
 
 #[async_trait]

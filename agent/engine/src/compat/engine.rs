@@ -1,0 +1,379 @@
+//! The released [`Engine`] trait, as a facade over [`traits`].
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use regent_core::{EngineKind, MemberId, Position};
+use regent_supervisor::protocol::{Ask, Job, Start, StopMode};
+
+use crate::traits::{self, DatabaseEngine};
+use crate::{
+    Alone, Attached, Certificate, Contents, Demoted, Donor, EngineError, Fault, Held, Heritage, Host, Outside, Parts, Passwords,
+    People, Place, READ_LOG, Renewal, Secret, Shown, Status, Stored, Successor, SyncRule, Upstream, Wire, Writer, postgres,
+};
+
+/// All of [`traits`] in one trait. Each method is documented there.
+#[async_trait]
+#[allow(missing_docs, reason = "see `traits`")]
+pub trait Engine: Send + Sync {
+    fn kind(&self) -> EngineKind;
+    fn wire(&self) -> &Wire;
+    async fn prepare_start(&self, _host: &dyn Host) -> Result<(), EngineError> {
+        Ok(())
+    }
+    fn note_acknowledge(&self, _acknowledge: regent_core::settings::Acknowledge) {}
+    fn start(&self) -> Start;
+    async fn start_behind(&self, host: &dyn Host, start: Start, _successor: &Position) -> Result<(), EngineError> {
+        host.ask(Ask::Start(start), READ_LOG).await.map(drop)
+    }
+    fn renew(&self, made: &Secret) -> Renewal;
+    fn passwords(&self) -> &dyn Passwords;
+    fn people(&self) -> &dyn People;
+    fn stop_mode(&self) -> StopMode;
+    async fn initialise(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError>;
+    async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &Heritage) -> Result<(), EngineError>;
+    async fn give_back(&self, host: &dyn Host, old: &Heritage) -> Result<(), EngineError>;
+    async fn reclone(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError>;
+    async fn rewind(&self, _host: &dyn Host, _donor: &Donor) -> Result<(), EngineError> {
+        Err(EngineError::new("rewind", Fault::Server, "this engine has no rewind"))
+    }
+    fn donation(&self, stdout: &std::path::Path) -> Option<Job>;
+    async fn donates(&self, _begins: bool, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+    async fn stopped_position(&self, host: &dyn Host) -> Result<Option<Position>, EngineError>;
+    fn contents(&self) -> Option<Box<dyn Contents>> {
+        None
+    }
+    fn parts(&self) -> &dyn Parts;
+    fn alone(&self) -> Option<&dyn Alone> {
+        None
+    }
+    fn successor(&self) -> Option<&dyn Successor> {
+        None
+    }
+    fn outside(&self, _place: &Place) -> Option<Box<dyn Outside>> {
+        None
+    }
+    fn logical(&self, _place: &Place, _cluster_id: &str) -> Option<postgres::Logical> {
+        None
+    }
+    async fn recover(&self, host: &dyn Host, deadline: Duration) -> Result<(), EngineError> {
+        let _ = (host, deadline);
+        Ok(())
+    }
+    fn heed(&self, _last_words: &str) {}
+    async fn assist(&self, _host: &dyn Host, _source: Option<(&str, u16)>) -> Result<bool, EngineError> {
+        Ok(false)
+    }
+    async fn end_recovery(&self, _host: &dyn Host) -> Result<(), EngineError> {
+        Err(EngineError::new("end the recovery", Fault::Server, "this engine needs none"))
+    }
+    async fn status(&self, deadline: Duration) -> Result<Status, EngineError>;
+    async fn review(&self, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+    async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError>;
+    async fn renew_certificate(&self, _host: &dyn Host, _new: Certificate, _deadline: Duration) -> Result<(), EngineError> {
+        Err(EngineError::new("renew the server's certificate", Fault::Refused, "this engine makes its own"))
+    }
+    async fn replace_chain(&self, _host: &dyn Host, _chain: String, _deadline: Duration) -> Result<(), EngineError> {
+        Err(EngineError::unsupported("replace chain"))
+    }
+    async fn demand_tls(&self, host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError>;
+    async fn probe_connect(&self, deadline: Duration) -> Result<(), EngineError>;
+    async fn knock(&self, deadline: Duration) -> Result<(), EngineError> {
+        self.probe_connect(deadline).await
+    }
+    async fn probe_write(&self, deadline: Duration) -> Result<(), EngineError>;
+    async fn freeze(&self, host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<Held, EngineError>;
+    async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError>;
+    async fn pass_timelines(&self, _host: &dyn Host, _next: u32, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+    async fn tend_archive(&self, _host: &dyn Host, _deadline: Duration) -> Result<postgres::Archiving, EngineError> {
+        Ok(postgres::Archiving::default())
+    }
+    async fn keep_log(&self, _stored: Option<&Stored>, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+    fn want_changes(&self, _wanted: bool) {}
+    async fn changes(&self, _deadline: Duration) -> Result<Option<postgres::Changes>, EngineError> {
+        Ok(None)
+    }
+    async fn tend_clients(&self, _host: &dyn Host, _deadline: Duration) -> Result<postgres::Admission, EngineError> {
+        Ok(postgres::Admission::default())
+    }
+    async fn promote(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError>;
+    async fn demote(&self, deadline: Duration) -> Result<Demoted, EngineError>;
+    async fn soft_fence(&self, deadline: Duration) -> Result<(), EngineError>;
+    async fn admit_clients(&self, open: bool, deadline: Duration) -> Result<(), EngineError>;
+    async fn close_clients(&self, _deadline: Duration) -> Result<(), EngineError> {
+        Err(EngineError::unsupported("close clients"))
+    }
+    async fn writers(&self, _deadline: Duration) -> Result<Vec<Writer>, EngineError> {
+        Err(EngineError::unsupported("writers"))
+    }
+    async fn replay_blockers(&self, _deadline: Duration) -> Result<Vec<String>, EngineError> {
+        Err(EngineError::unsupported("replay blockers"))
+    }
+    async fn record_events(&self, _deadline: Duration) -> Result<(), EngineError> {
+        Err(EngineError::unsupported("record events"))
+    }
+    async fn counts(&self, _sizes: bool, _deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
+        Ok(regent_core::counts::Counts::default())
+    }
+    async fn end_dead_clients(&self, _deadline: Duration) -> Result<(), EngineError> {
+        Err(EngineError::unsupported("end dead clients"))
+    }
+    fn note_room(&self, _free_bytes: u64) {}
+    fn note_replicas_room(&self, _free_bytes: Option<u64>) {}
+    async fn attached(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError>;
+    async fn takes_origins(&self, _member: MemberId, _at: (&str, u16), _deadline: Duration) -> Result<bool, EngineError> {
+        Ok(false)
+    }
+    async fn keep_places(&self, _outside: usize, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+    async fn delay_commits(&self, _delay: Duration, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+    async fn set_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError>;
+    async fn confirm_rule(&self, deadline: Duration) -> Result<Position, EngineError>;
+    async fn exclude(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError>;
+    async fn include(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError>;
+    fn disconnect(&self) {}
+    async fn hand_on(&self, _runs_on: bool, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+    async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError>;
+}
+
+#[async_trait]
+impl<T: DatabaseEngine + Parts> Engine for T {
+    fn kind(&self) -> EngineKind {
+        traits::DatabaseEngine::kind(self)
+    }
+    fn wire(&self) -> &Wire {
+        traits::Tls::wire(self)
+    }
+    async fn prepare_start(&self, host: &dyn Host) -> Result<(), EngineError> {
+        traits::Lifecycle::prepare_start(self, host).await
+    }
+    fn note_acknowledge(&self, acknowledge: regent_core::settings::Acknowledge) {
+        traits::Lifecycle::note_acknowledge(self, acknowledge)
+    }
+    fn start(&self) -> Start {
+        traits::Lifecycle::start(self)
+    }
+    async fn start_behind(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError> {
+        traits::Lifecycle::start_behind(self, host, start, successor).await
+    }
+    fn renew(&self, made: &Secret) -> Renewal {
+        traits::Accounts::renew(self, made)
+    }
+    fn passwords(&self) -> &dyn Passwords {
+        traits::Accounts::passwords(self)
+    }
+    fn people(&self) -> &dyn People {
+        traits::Accounts::people(self)
+    }
+    fn stop_mode(&self) -> StopMode {
+        traits::Lifecycle::stop_mode(self)
+    }
+    async fn initialise(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
+        traits::Lifecycle::initialise(self, host, members).await
+    }
+    async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &Heritage) -> Result<(), EngineError> {
+        traits::Import::adopt(self, host, members, old).await
+    }
+    async fn give_back(&self, host: &dyn Host, old: &Heritage) -> Result<(), EngineError> {
+        traits::Import::give_back(self, host, old).await
+    }
+    async fn reclone(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
+        traits::Reclone::reclone(self, host, donor).await
+    }
+    async fn rewind(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
+        self.wal_recovery()
+            .ok_or_else(|| EngineError::new("rewind", Fault::Server, "this engine has no rewind"))?
+            .rewind(host, donor)
+            .await
+    }
+    fn donation(&self, stdout: &std::path::Path) -> Option<Job> {
+        traits::Reclone::donation(self, stdout)
+    }
+    async fn donates(&self, begins: bool, deadline: Duration) -> Result<(), EngineError> {
+        traits::Reclone::donates(self, begins, deadline).await
+    }
+    async fn stopped_position(&self, host: &dyn Host) -> Result<Option<Position>, EngineError> {
+        traits::Lifecycle::stopped_position(self, host).await
+    }
+    fn contents(&self) -> Option<Box<dyn Contents>> {
+        traits::Health::contents(self)
+    }
+    fn parts(&self) -> &dyn Parts {
+        self
+    }
+    fn alone(&self) -> Option<&dyn Alone> {
+        traits::Backup::alone(self)
+    }
+    fn successor(&self) -> Option<&dyn Successor> {
+        traits::Backup::successor(self)
+    }
+    fn outside(&self, place: &Place) -> Option<Box<dyn Outside>> {
+        traits::Import::outside(self, place)
+    }
+    fn logical(&self, place: &Place, cluster_id: &str) -> Option<postgres::Logical> {
+        traits::Import::logical(self, place, cluster_id)
+    }
+    async fn recover(&self, host: &dyn Host, deadline: Duration) -> Result<(), EngineError> {
+        traits::Lifecycle::recover(self, host, deadline).await
+    }
+    fn heed(&self, last_words: &str) {
+        let Some(engine) = self.wal_recovery() else { return };
+        engine.heed(last_words);
+    }
+    async fn assist(&self, host: &dyn Host, source: Option<(&str, u16)>) -> Result<bool, EngineError> {
+        let Some(engine) = self.wal_recovery() else { return Ok(false) };
+        engine.assist(host, source).await
+    }
+    async fn end_recovery(&self, host: &dyn Host) -> Result<(), EngineError> {
+        self.wal_recovery()
+            .ok_or_else(|| EngineError::new("end the recovery", Fault::Server, "this engine needs none"))?
+            .end_recovery(host)
+            .await
+    }
+    async fn status(&self, deadline: Duration) -> Result<Status, EngineError> {
+        traits::Health::status(self, deadline).await
+    }
+    async fn review(&self, deadline: Duration) -> Result<(), EngineError> {
+        traits::Health::review(self, deadline).await
+    }
+    async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError> {
+        traits::Tls::shown(self, host, deadline).await
+    }
+    async fn renew_certificate(&self, host: &dyn Host, new: Certificate, deadline: Duration) -> Result<(), EngineError> {
+        traits::Tls::renew_certificate(self, host, new, deadline).await
+    }
+    async fn replace_chain(&self, host: &dyn Host, chain: String, deadline: Duration) -> Result<(), EngineError> {
+        traits::Tls::replace_chain(self, host, chain, deadline).await
+    }
+    async fn demand_tls(&self, host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
+        traits::Tls::demand_tls(self, host, demand, deadline).await
+    }
+    async fn probe_connect(&self, deadline: Duration) -> Result<(), EngineError> {
+        traits::Health::probe_connect(self, deadline).await
+    }
+    async fn knock(&self, deadline: Duration) -> Result<(), EngineError> {
+        traits::Health::knock(self, deadline).await
+    }
+    async fn probe_write(&self, deadline: Duration) -> Result<(), EngineError> {
+        traits::Health::probe_write(self, deadline).await
+    }
+    async fn freeze(&self, host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<Held, EngineError> {
+        traits::Replication::freeze(self, host, reach, deadline).await
+    }
+    async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError> {
+        traits::Replication::follow(self, upstream, deadline).await
+    }
+    async fn pass_timelines(&self, host: &dyn Host, next: u32, deadline: Duration) -> Result<(), EngineError> {
+        let Some(engine) = self.wal_recovery() else { return Ok(()) };
+        engine.pass_timelines(host, next, deadline).await
+    }
+    async fn tend_archive(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::Archiving, EngineError> {
+        let Some(engine) = self.wal_retention() else { return Ok(postgres::Archiving::default()) };
+        engine.tend_archive(host, deadline).await
+    }
+    async fn keep_log(&self, stored: Option<&Stored>, deadline: Duration) -> Result<(), EngineError> {
+        traits::Backup::keep_log(self, stored, deadline).await
+    }
+    fn want_changes(&self, wanted: bool) {
+        let Some(engine) = self.wal_retention() else { return };
+        engine.want_changes(wanted);
+    }
+    async fn changes(&self, deadline: Duration) -> Result<Option<postgres::Changes>, EngineError> {
+        let Some(engine) = self.wal_retention() else { return Ok(None) };
+        engine.changes(deadline).await
+    }
+    async fn tend_clients(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::Admission, EngineError> {
+        let Some(engine) = self.client_control() else { return Ok(postgres::Admission::default()) };
+        engine.tend_clients(host, deadline).await
+    }
+    async fn promote(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
+        traits::Replication::promote(self, rule, deadline).await
+    }
+    async fn demote(&self, deadline: Duration) -> Result<Demoted, EngineError> {
+        traits::Replication::demote(self, deadline).await
+    }
+    async fn soft_fence(&self, deadline: Duration) -> Result<(), EngineError> {
+        traits::Replication::soft_fence(self, deadline).await
+    }
+    async fn admit_clients(&self, open: bool, deadline: Duration) -> Result<(), EngineError> {
+        traits::Replication::admit_clients(self, open, deadline).await
+    }
+    async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
+        traits::Replication::close_clients(self, deadline).await
+    }
+    async fn writers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError> {
+        traits::Replication::writers(self, deadline).await
+    }
+    async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
+        traits::Replication::replay_blockers(self, deadline).await
+    }
+    async fn record_events(&self, deadline: Duration) -> Result<(), EngineError> {
+        let Some(engine) = self.binlog_replication() else { return Ok(()) };
+        engine.record_events(deadline).await
+    }
+    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
+        traits::Health::counts(self, sizes, deadline).await
+    }
+    async fn end_dead_clients(&self, deadline: Duration) -> Result<(), EngineError> {
+        let Some(engine) = self.client_control() else { return Ok(()) };
+        engine.end_dead_clients(deadline).await
+    }
+    fn note_room(&self, free_bytes: u64) {
+        let Some(engine) = self.wal_retention() else { return };
+        engine.note_room(free_bytes);
+    }
+    fn note_replicas_room(&self, free_bytes: Option<u64>) {
+        let Some(engine) = self.wal_retention() else { return };
+        engine.note_replicas_room(free_bytes);
+    }
+    async fn attached(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError> {
+        traits::SyncReplication::attached(self, deadline).await
+    }
+    async fn takes_origins(&self, member: MemberId, at: (&str, u16), deadline: Duration) -> Result<bool, EngineError> {
+        let Some(engine) = self.proxy_protocol() else { return Ok(false) };
+        engine.takes_origins(member, at, deadline).await
+    }
+    async fn keep_places(&self, outside: usize, deadline: Duration) -> Result<(), EngineError> {
+        let Some(engine) = self.binlog_replication() else { return Ok(()) };
+        engine.keep_places(outside, deadline).await
+    }
+    async fn delay_commits(&self, delay: Duration, deadline: Duration) -> Result<(), EngineError> {
+        let Some(engine) = self.binlog_replication() else { return Ok(()) };
+        engine.delay_commits(delay, deadline).await
+    }
+    async fn set_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
+        traits::SyncReplication::set_rule(self, rule, deadline).await
+    }
+    async fn confirm_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
+        traits::SyncReplication::confirm_rule(self, deadline).await
+    }
+    async fn exclude(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
+        traits::SyncReplication::exclude(self, member, deadline).await
+    }
+    async fn include(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
+        traits::SyncReplication::include(self, member, deadline).await
+    }
+    fn disconnect(&self) {
+        traits::Lifecycle::disconnect(self)
+    }
+    async fn hand_on(&self, runs_on: bool, deadline: Duration) -> Result<(), EngineError> {
+        let Some(engine) = self.binlog_replication() else { return Ok(()) };
+        engine.hand_on(runs_on, deadline).await
+    }
+    async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError> {
+        traits::Lifecycle::prepare_stop(self, deadline).await
+    }
+}
