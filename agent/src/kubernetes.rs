@@ -11,7 +11,7 @@ mod inherited;
 mod keeper;
 mod outside;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
 //! The member's durable record: `record.json` in the agent's directory, replaced by rename, synced before it is believed.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use regent_core::member::Record;

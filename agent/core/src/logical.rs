@@ -10,18 +10,18 @@
 //!
 //! Clients write here from `Taken` on, and the old server is opened in `Opening` only; one note cannot become both.
 
+pub mod cutover;
 mod step;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+pub use step::{Progress, Seen, Step, distance, next_step, unready};
 
 use crate::ClusterState;
 use crate::ids::Epoch;
 use crate::settings::Durability;
 use crate::state::AppointReason;
-
-pub use step::{Progress, Seen, Step, distance, next_step, unready};
 
 /// How a refusal of a take-over begins for which nobody need wait.
 pub const NOTHING_TO_TAKE: &str = "this cluster stands by for no server outside";

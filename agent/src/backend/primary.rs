@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use regent_api::{ActError, Backend as _};
-use regent_core::Reason;
 use regent_core::logical::NOTHING_TO_TAKE;
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::state::Command;
-use regent_core::{Epoch, MemberId};
+use regent_core::{Epoch, MemberId, Reason, standby};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -110,16 +109,14 @@ impl AgentBackend {
     /// was said for the one before counts no more.
     pub(super) async fn hand_over(&self, heir: String, dry_run: bool) -> Result<Value, ActError> {
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+        let command = standby::hand_over(&state, heir, clock::wall_ms())
+            .ok_or_else(|| ActError::Conflict("nobody takes writes here: this cluster stands by itself".to_owned()))?;
         if state.stands_by() {
-            let has_it = state.primary.as_ref().and_then(|primary| primary.handed_over.clone()).filter(|to| to.heir == heir);
-            let to =
-                has_it.ok_or_else(|| ActError::Conflict("nobody takes writes here: this cluster stands by itself".to_owned()))?;
             if dry_run {
                 return Ok(json!({ "dry_run": true, "message": "nobody writes here", "epoch": state.epoch }));
             }
-            let (epoch, at_ms) = (state.epoch, clock::wall_ms());
-            let mut answer = self.propose(Command::HandOver { epoch, to, at_ms, phases_ms: Default::default() }).await?;
-            answer["epoch"] = json!(epoch);
+            let mut answer = self.propose(command).await?;
+            answer["epoch"] = json!(state.epoch);
             return Ok(answer);
         }
         let members = self.told_cluster().await.members;
@@ -133,7 +130,7 @@ impl AgentBackend {
         if dry_run {
             return Ok(json!({ "dry_run": true, "message": "would stop all writes here", "epoch": state.epoch }));
         }
-        let mut answer = self.propose(Command::RequestHandOver { epoch: state.epoch, heir }).await?;
+        let mut answer = self.propose(command).await?;
         answer["message"] = json!(BEGUN);
         answer["epoch"] = json!(state.epoch);
         Ok(answer)
@@ -142,10 +139,8 @@ impl AgentBackend {
     /// The cluster that had the writes since `epoch` has never served.
     pub(super) async fn take_back(&self, epoch: Epoch) -> Result<Value, ActError> {
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
-        let to = state.primary.as_ref().and_then(|primary| primary.handed_over.clone());
-        let to = to.ok_or_else(|| ActError::Conflict("no other cluster has the writes of this one".to_owned()))?;
-        let (member, reason) = (MemberId::OUTSIDE, format!("the cluster {} does not take over", to.heir));
-        self.propose(Command::Vacate { member, epoch, reason, position: Some(to.held) }).await
+        let command = standby::take_back(&state, epoch);
+        self.propose(command.ok_or_else(|| ActError::Conflict("no other cluster has the writes of this one".to_owned()))?).await
     }
 
     pub(super) async fn failover(

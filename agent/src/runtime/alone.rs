@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::future::join_all;
-use regent_core::{ClusterState, MemberId};
+use regent_core::{MemberId, quorum_loss};
 use regent_sys::file::write_private;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
@@ -51,20 +51,15 @@ impl Lost {
     /// In words, why this member cannot go on without them.
     pub(crate) async fn named(shared: &Shared, named: &BTreeSet<MemberId>) -> Result<Self, String> {
         let state = Arc::clone(&shared.consensus().state().borrow().state);
-        let lost = Self { addresses: others(&state, shared.me, named)?, highest: state.highest_id() };
-        match lost.somebody().await {
-            Some(who) => {
-                Err(format!("{who} is there still: stop its agent and its server for good first, or bring the majority back"))
-            }
-            None => Ok(lost),
-        }
+        let lost = Self { addresses: quorum_loss::given_up(&state, shared.me, named)?, highest: state.highest_id() };
+        lost.check_unreachable().await.map(|()| lost)
     }
 
-    /// One who takes connections. A certificate that nobody accepts is no loss, so that nothing is asked.
-    async fn somebody(&self) -> Option<MemberId> {
+    /// A TCP connection is enough: a member whose certificate is refused is not lost.
+    async fn check_unreachable(&self) -> Result<(), String> {
         let connects = self.addresses.values().map(|address| timeout(CONNECT, TcpStream::connect(address)));
         let there = join_all(connects).await.into_iter().map(|connected| matches!(connected, Ok(Ok(_))));
-        self.addresses.keys().zip(there).find(|(_, there)| *there).map(|(id, _)| *id)
+        quorum_loss::check_unreachable(self.addresses.keys().zip(there).filter(|(_, there)| *there).map(|(id, _)| *id))
     }
 
     /// Ends the agent; the next one goes on alone.
@@ -99,50 +94,16 @@ impl Lost {
     }
 }
 
-/// Where the agents of all others are, if `me` has something to go on with and they are who was named.
-fn others(state: &ClusterState, me: MemberId, named: &BTreeSet<MemberId>) -> Result<BTreeMap<MemberId, String>, String> {
-    if state.members.get(&me).is_some_and(|info| info.witness) {
-        return Err(format!(
-            "{me} is a witness and has no data: recover a member that has some; if none is left, load a backup into a new cluster"
-        ));
-    }
-    let others = state.members.iter().filter(|(id, _)| **id != me);
-    let addresses: BTreeMap<MemberId, String> = others.map(|(id, info)| (*id, info.peer_address.clone())).collect();
-    if !addresses.keys().eq(named) {
-        let names: Vec<String> = addresses.keys().map(ToString::to_string).collect();
-        return Err(format!("the others are {}: all of them must be lost, and named", names.join(", ")));
-    }
-    Ok(addresses)
-}
-
 /// Before Raft begins: what the note of an earlier agent says, unless somebody has come back since.
 pub(super) async fn obey(config: &Config, place: &Place) -> anyhow::Result<()> {
     let path = config.directory.join(NOTE);
     let Some(lost) = Lost::read(&path)? else { return Ok(()) };
-    if let Some(who) = lost.somebody().await {
-        tracing::warn!(%who, "Does not go on alone: somebody who was given up is there again");
+    if let Err(why) = lost.check_unreachable().await {
+        tracing::warn!(why, "Does not go on alone: somebody who was given up is there again");
     } else {
         tracing::warn!(?lost, "Goes on alone: the others were given up for lost");
         let address = config.own_info().peer_address;
         regent_consensus::go_on_alone(&raft_dir(config), place.id, &config.cluster, &address, lost.highest).await?;
     }
     fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))
-}
-
-#[cfg(test)]
-mod tests {
-    use regent_core::state::MemberInfo;
-
-    use super::*;
-
-    #[test]
-    fn only_a_member_with_data_goes_on_alone_and_only_without_all_others() {
-        let member = |id: u64, witness: bool| (MemberId(id), MemberInfo { witness, ..MemberInfo::default() });
-        let members = BTreeMap::from([member(1, false), member(2, false), member(3, true)]);
-        let state = ClusterState { members, ..ClusterState::default() };
-        let ids = |ids: [u64; 2]| BTreeSet::from(ids.map(MemberId));
-        assert!(others(&state, MemberId(1), &ids([2, 3])).unwrap().keys().eq(&ids([2, 3])));
-        assert!(others(&state, MemberId(1), &ids([2, 2])).unwrap_err().contains("m2, m3"));
-        assert!(others(&state, MemberId(3), &ids([1, 2])).unwrap_err().contains("m3 is a witness"));
-    }
 }

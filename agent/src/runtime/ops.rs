@@ -12,6 +12,7 @@ use std::time::Duration;
 
 pub(super) use address::split_address;
 use regent_core::member::{Op, OpOutcome, SyncOp};
+use regent_core::restore::is_upgrade_due;
 use regent_core::{ClusterState, MemberId, Position};
 use regent_engine::traits::{DatabaseEngine, WalRecovery};
 use regent_engine::{EngineError, Fault, SyncRule};
@@ -112,7 +113,7 @@ impl Operator {
             Ok(()) => self.shared.host().ask(Ask::Run(job.clone()), SWAP_IN).await,
             Err(error) => Err(error),
         };
-        if matches!(exchanged, Ok(Done::Absent)) && upgrading::is_due(&self.shared, &self.state.borrow().clone()) {
+        if matches!(exchanged, Ok(Done::Absent)) && is_upgrade_due(&self.state.borrow().clone(), self.shared.me) {
             exchanged = match upgrading::end(&self.shared, &self.state).await {
                 Ok(()) => self.shared.host().ask(Ask::Run(job), SWAP_IN).await,
                 Err(reason) => return OpOutcome::Failed { reason, refused: true, diverged: false, unknown: false },

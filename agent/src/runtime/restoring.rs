@@ -16,8 +16,8 @@ use std::time::Duration;
 use regent_api::ActError;
 use regent_core::ClusterState;
 use regent_core::backup::{RestoreStatus, RestoreWish, UpgradeStep};
-use regent_core::settings::Durability;
-use regent_core::state::{Applied, Command, Outcome, Phase, SyncMode};
+use regent_core::restore::{self, Next, Swap, Ticket};
+use regent_core::state::{Applied, Command, Outcome};
 use regent_core::view::ClusterView;
 use regent_sys::file::write_private;
 use serde::{Deserialize, Serialize};
@@ -27,9 +27,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{Shared, upgrading};
 use crate::archive::{self, Told, Wanted};
-use crate::clock;
 use crate::exchange::STEP;
-use crate::upgrade;
+use crate::{clock, upgrade};
 
 /// A wish is answered within this.
 const ANSWER: Duration = Duration::from_secs(4);
@@ -178,24 +177,7 @@ fn see_able(shared: &Shared, cluster: &ClusterView, wish: &RestoreWish) -> Resul
         return refuse("the supervisor of this member is older than its agent: restart it first (on Kubernetes: delete the pod)");
     }
     upgrading::see_known(&cluster.members, false)?;
-    let now = state(shared);
-    if *wish == RestoreWish::Done {
-        return Ok(());
-    }
-    // A rehearsal changes nothing of the cluster's.
-    if now.settings.durability == Durability::Strict && *wish != RestoreWish::Upgrade(UpgradeStep::Rehearse) {
-        return refuse(
-            "durability is strict, and until others have copied the restored data one server alone acknowledges: \
-             `regentctl config set durability=sync` first, and strict again afterwards",
-        );
-    }
-    let primary = now.primary.as_ref().is_some_and(|primary| primary.member == shared.me);
-    let tagged = now.members.get(&shared.me).is_some_and(|info| info.tags.nofailover);
-    let counts = now.sync.mode == SyncMode::Async || now.sync.members.contains(&shared.me);
-    if !primary && (tagged || !counts) {
-        return refuse("this member cannot become primary now, as the one that restores must: name another by --member");
-    }
-    Ok(())
+    restore::obstacle(&state(shared), shared.me, wish).map_or(Ok(()), refuse)
 }
 
 /// Has the archive process run `regent restore`, and returns what that said.
@@ -222,7 +204,7 @@ pub(super) async fn run_while(shared: &Shared, wanted: &Wanted, waits: impl Fn()
 async fn give_up(shared: &Arc<Shared>) -> Result<Value, ActError> {
     let turn = TURN.lock().await;
     let step = Step::read(&shared.home).filter(|step| !step.over);
-    if step.as_ref().is_some_and(|step| step.since.is_some()) && upgrading::is_due(shared, &state(shared)) {
+    if step.as_ref().is_some_and(|step| step.since.is_some()) && restore::is_upgrade_due(&state(shared), shared.me) {
         return upgrading::call_off(shared).await;
     }
     let step = step.filter(|step| step.since.is_none());
@@ -280,13 +262,8 @@ async fn drive(shared: &Shared, mut step: Step) -> Result<(), String> {
         if !step.goes_on(shared) {
             return Ok(());
         }
-        let now = state(shared);
-        step.life = match now.before.filter(|before| before.member == shared.me) {
-            _ if !step.back => now.lives.max(now.life) + 1,
-            Some(before) => before.life,
-            None => return Err("this member keeps nothing that the cluster had".to_owned()),
-        };
-        step.since = Some(now.lives);
+        let ticket = step.swap(shared).ticket(&state(shared)).ok_or("this member keeps nothing that the cluster had")?;
+        (step.since, step.life) = (Some(ticket.since), ticket.life);
         step.write(shared)?;
     }
     exchange(shared, &step).await
@@ -300,23 +277,14 @@ pub(super) fn state(shared: &Shared) -> Arc<ClusterState> {
     Arc::clone(&shared.consensus().state().borrow().state)
 }
 
-fn serves(shared: &Shared, state: &ClusterState) -> bool {
-    state.names(shared.me, state.epoch) && state.phase_of(state.epoch) == Some(&Phase::Serving)
-}
-
-/// Restored data may never serve: the way back needs only that this member was appointed last.
-fn may_exchange(shared: &Shared, state: &ClusterState, back: bool) -> bool {
-    let named = state.primary.as_ref().is_some_and(|primary| primary.member == shared.me);
-    serves(shared, state) || (back && named)
-}
-
 /// The primary has everything: so what is kept afterwards is complete. All agents can read what is proposed next.
 async fn become_primary(shared: &Shared, step: &Step) -> Result<(), String> {
     let until = Instant::now() + BECOMES;
     let (mut why, mut since): (_, Option<Instant>) = (String::new(), None);
     while Instant::now() < until {
         let now = state(shared);
-        let may = may_exchange(shared, &now, step.back);
+        let next = step.swap(shared).become_primary(&now);
+        let may = next == Next::Done;
         if (may && step.back) || !step.goes_on(shared) {
             return Ok(());
         }
@@ -328,14 +296,11 @@ async fn become_primary(shared: &Shared, step: &Step) -> Result<(), String> {
                 Err(ActError::Conflict(older)) if all_heard => return Err(older),
                 Err(error) => why = error.to_string(),
             }
-        } else if now.switchover.as_ref().is_none_or(|pending| pending.epoch != now.epoch) {
+        } else if let Next::Propose(command) = next {
             if let Some(entry) = now.history.back().filter(|entry| entry.outcome == Outcome::GivenUp) {
                 why.clone_from(&entry.why);
             }
-            let reason = format!("it is about to take in {}", step.wish);
-            let to = Some(shared.me);
-            let ask = Command::RequestSwitchover { epoch: now.epoch, to, allow_data_loss: false, reason };
-            if let Err(error) = shared.consensus().propose(ask, ACT).await {
+            if let Err(error) = shared.consensus().propose(*command, ACT).await {
                 why = error.to_string();
             }
         }
@@ -346,40 +311,25 @@ async fn become_primary(shared: &Shared, step: &Step) -> Result<(), String> {
 
 /// Agreed on by all; the member does it ([`regent_core::state::Restoring`]).
 async fn exchange(shared: &Shared, step: &Step) -> Result<(), String> {
-    let since = step.since.unwrap_or_default();
+    let (swap, ticket) = (step.swap(shared), Ticket { since: step.since.unwrap_or_default(), life: step.life });
     let until = Instant::now() + EXCHANGE + Duration::from_secs(step.limit_s.unwrap_or(0).into());
     let mut why = String::new();
     while Instant::now() < until {
-        let now = state(shared);
-        match &now.restoring {
-            Some(restoring) if restoring.member != shared.me => return Err(format!("{} restores", restoring.member)),
-            Some(_) => {}
-            None if now.lives > since && now.life == step.life && serves(shared, &now) => return Ok(()),
-            None if now.lives > since && now.life == step.life => {}
-            None if now.lives > since => {
+        match swap.advance(&state(shared), ticket) {
+            Next::Wait => {}
+            Next::Done => return Ok(()),
+            Next::Refused(why) => return Err(why),
+            Next::Cancelled => {
                 let told = told(&shared.home, &shared.exchange);
                 let said = told.map(|told| told.said).filter(|said| step.limit_s.is_some() && !said.is_empty());
                 let why = said.map_or_else(|| "the agent's log says why".to_owned(), |said| last_line(&said));
                 return Err(format!("the exchange was called off: the cluster has the data that it had; {why}"));
             }
-            None if !may_exchange(shared, &now, step.back) => {
-                return Err("another member has become primary meanwhile: ask again".to_owned());
-            }
-            None => {
-                let (member, epoch, back) = (shared.me, now.epoch, step.back);
-                let what = format!("restored: {}", step.wish);
-                // Back from another version, too.
-                let limit_s = step.limit_s.or_else(|| now.is_of_other_version(step.life).then_some(upgrading::LEAST));
-                let ask = match limit_s {
-                    Some(limit_s) => Command::Upgrade { member, epoch, back, why: what, limit_s },
-                    None => Command::Restore { member, epoch, back, why: what },
-                };
-                match shared.consensus().propose(ask, ACT).await {
-                    Ok(Applied::Rejected(rejection)) => why = rejection.to_string(),
-                    Ok(_) => {}
-                    Err(error) => why = error.to_string(),
-                }
-            }
+            Next::Propose(command) => match shared.consensus().propose(*command, ACT).await {
+                Ok(Applied::Rejected(rejection)) => why = rejection.to_string(),
+                Ok(_) => {}
+                Err(error) => why = error.to_string(),
+            },
         }
         sleep(LOOK_AGAIN / 2).await;
     }
@@ -392,6 +342,10 @@ async fn exchange(shared: &Shared, step: &Step) -> Result<(), String> {
 // === impl Step ===
 
 impl Step {
+    fn swap(&self, shared: &Shared) -> Swap {
+        Swap { member: shared.me, undo: self.back, upgrade_limit_s: self.limit_s, description: self.wish.clone() }
+    }
+
     /// Whether nobody has given it up.
     fn goes_on(&self, shared: &Shared) -> bool {
         Self::read(&shared.home).is_some_and(|now| now.id == self.id && !now.over)

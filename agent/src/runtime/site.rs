@@ -21,24 +21,22 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use regent_certs::SignedBy;
 use regent_client::{Connection, Method, Reply, Request};
 use regent_core::line::Line;
-use regent_core::message::{Role, ServerStatus};
-use regent_core::state::{AppointReason, HandedOver, HistoryEntry, Outcome, Phase, SyncMode, taken_over};
-use regent_core::view::{ClusterView, MemberView};
-use regent_core::{Clocks, ClusterState, EngineKind, Epoch, MemberId};
+use regent_core::standby::{self, OtherSite, serving};
+use regent_core::state::HandedOver;
+use regent_core::view::ClusterView;
+use regent_core::{Clocks, EngineKind, Epoch};
 use regent_engine::Permit;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::io::{AsyncRead, AsyncWrite};
+use servers::Servers;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_rustls::TlsConnector;
 
 use crate::clock;
 use crate::config::SiteConfig;
-use servers::Servers;
 
 /// One member there answers within this.
 const ANSWERS: Duration = Duration::from_secs(1);
@@ -47,10 +45,6 @@ const CHANGES: Duration = Duration::from_secs(5);
 /// The same where the primary stops for it (PostgreSQL).
 const STOPS: Duration = Duration::from_secs(12);
 const LOOK_AGAIN: Duration = Duration::from_millis(30);
-/// A primary that was appointed within this has just come back, if its agent has, too.
-const JUST_BACK_MS: u64 = 60_000;
-/// Its agent has where it began within this before: the server may have had much to recover.
-const RECOVERS_MS: u64 = 600_000;
 /// Who has heard nothing for so long may have missed one of the primaries there.
 const UNHEARD: Duration = Duration::from_secs(10);
 
@@ -67,6 +61,7 @@ struct Seen {
     view: Option<ClusterView>,
     /// Its leader has said so.
     led: bool,
+    clock_offset_ms: i64,
     now: Now,
     /// Who was chosen by the last look.
     next: Option<String>,
@@ -88,38 +83,6 @@ pub(super) struct Now {
     source: Option<String>,
     /// Whose data, as of the newest epoch in which somebody served.
     line: Option<Line>,
-}
-
-/// The member that takes the writes there.
-fn serving(view: &ClusterView) -> Option<&MemberView> {
-    let primary = view.primary.filter(|primary| !primary.is_outside() && view.phase == Some(Phase::Serving))?;
-    view.members.iter().find(|member| member.id == primary && !member.database_address.is_empty())
-}
-
-/// From whom to receive: who is received from already, if he is fit; else the replica that holds most. Nobody who holds less than `mine`.
-/// The primary only while nobody else could take over from it: what only it holds may be lost with it, and MariaDB's servers give the numbers
-/// of what was lost again. Or where nobody can receive from any other, or should: their rows are known to be wrong.
-fn choose(view: &ClusterView, current: Option<&str>, mine: u64, is_verified: impl Fn(&str) -> bool) -> Option<String> {
-    let holds = |member: &&MemberView| member.position_amount.is_some_and(|amount| amount >= mine);
-    let works = |member: &&MemberView| member.server == ServerStatus::Running && !member.database_address.is_empty();
-    let all = || view.members.iter().filter(|member| member.role == Role::Replica).filter(works);
-    let is_verified = |member: &&MemberView| is_verified(&member.database_address);
-    let is_right = |member: &&MemberView| member.verify.as_ref().is_none_or(|verify| verify.wrong_table().is_none());
-    let replicas = || all().filter(is_right).filter(is_verified);
-    // Who leaves the sync set for a moment is as good as before.
-    let same = replicas().find(|member| current == Some(member.database_address.as_str()));
-    // Where nobody is waited for, whoever has left the set once stays out of it.
-    let counts = |member: &MemberView| member.in_sync_set || view.sync.mode == SyncMode::Async;
-    let fit = |member: &&MemberView| counts(member) && member.lag.is_some() && holds(member);
-    let best = || replicas().filter(fit).max_by_key(|member| member.position_amount);
-    let is_alone = || match view.sync.mode {
-        SyncMode::Sync => view.sync.required_acks == 0,
-        SyncMode::Async => replicas().next().is_none(),
-        SyncMode::Degraded | SyncMode::Outside => true,
-    };
-    let none_serves = || all().next().is_some() && replicas().next().is_none();
-    let primary = || serving(view).filter(is_verified).filter(|_| is_alone() || none_serves());
-    same.or_else(best).or_else(primary).map(|member| member.database_address.clone())
 }
 
 // === impl Seen ===
@@ -177,28 +140,31 @@ impl Site {
             let told = async {
                 // By its own word: it may be known by another address here than there.
                 let own: Value = self.get(api, "/patroni").await?;
-                let view: ClusterView = self.get(api, "/cluster").await?;
-                anyhow::Ok((own["regent"]["leader"] == true, view))
+                let reply = self.send(api, Request::get("/cluster")).await?;
+                let theirs = reply.date.and_then(|date| u64::try_from(date.as_millisecond()).ok());
+                let clock_offset_ms = theirs.map_or(0, |theirs| standby::clock_offset_ms(theirs, clock::wall_ms()));
+                anyhow::Ok((own["regent"]["leader"] == true, reply.json::<ClusterView>()?, clock_offset_ms))
             };
             let told = timeout(ANSWERS, told).await.map_err(|_| anyhow!("no answer"));
             told.flatten().with_context(|| api.clone())
         });
-        let (mut best, mut failures): (Option<(bool, ClusterView)>, _) = (None, Vec::new());
+        let (mut best, mut failures): (Option<(bool, ClusterView, i64)>, _) = (None, Vec::new());
         for answer in futures_util::future::join_all(asked).await {
             match answer {
-                Ok((leads, view)) => {
-                    let beats =
-                        |(other, best): &(bool, ClusterView)| view.is_newer(best) || (leads && !other && !best.is_newer(&view));
+                Ok((leads, view, offset)) => {
+                    let beats = |(other, best, _): &(bool, ClusterView, i64)| {
+                        view.is_newer(best) || (leads && !other && !best.is_newer(&view))
+                    };
                     if best.as_ref().is_none_or(beats) {
-                        best = Some((leads, view));
+                        best = Some((leads, view, offset));
                     }
                 }
                 Err(error) => failures.push(format!("{error:#}")),
             }
         }
-        let (led, view) = best.ok_or_else(|| anyhow!("nobody answers at the other site: {}", failures.join("; ")))?;
+        let (led, view, offset) = best.ok_or_else(|| anyhow!("nobody answers at the other site: {}", failures.join("; ")))?;
         let mut seen = self.write();
-        (seen.view, seen.led) = (Some(view.clone()), led);
+        (seen.view, seen.led, seen.clock_offset_ms) = (Some(view.clone()), led, offset);
         seen.hear(clock::now());
         let line = Line::of(&view);
         if serving(&view).is_some() && seen.now.line.as_ref().is_none_or(|before| line.succeeds(before)) {
@@ -214,7 +180,7 @@ impl Site {
         let trusts = |address: &str| has_ca || seen.servers.is_receivable(address, view.engine);
         // Where nobody can be verified, whoever connects says why.
         let trusts_none = !view.members.iter().any(|member| trusts(&member.database_address));
-        let chosen = choose(&view, seen.now.source.as_deref(), mine, |address| trusts_none || trusts(address));
+        let chosen = standby::choose_upstream(&view, seen.now.source.as_deref(), mine, |address| trusts_none || trusts(address));
         // To change costs a moment: what one look has seen may have passed by the next.
         let lasts = std::mem::replace(&mut seen.next, chosen.clone()) == chosen;
         if chosen.is_some() && chosen != seen.now.source && (lasts || seen.now.source.is_none()) {
@@ -238,46 +204,11 @@ impl Site {
         self.read().led
     }
 
-    /// Whether a member there has taken over since this cluster did: then that one counts, and this one is closed.
-    pub(super) fn is_later(view: &ClusterView, ours: Option<&HistoryEntry>) -> bool {
-        taken_over(&view.history).is_some_and(|theirs| ours.is_none_or(|ours| theirs.at_ms > ours.at_ms))
-    }
-
-    /// Whether it came back while this cluster was away: people may rely on it since.
-    pub(super) fn was_alone(view: &ClusterView, state: &ClusterState) -> bool {
-        let theirs = view.history.iter().rfind(|entry| entry.outcome == Outcome::Served);
-        theirs.is_some_and(|theirs| {
-            taken_over(&state.history).is_some_and(|over| over.at_ms < theirs.at_ms)
-                && state.newest_appointment().is_some_and(|newest| theirs.at_ms < newest.at_ms)
-        })
-    }
-
-    /// Whether this cluster is the one that has just come back, and that one has served without it: then nobody relies on this one yet.
-    /// `began_ms`: when this agent did. One that has served all the time may have a new primary, too, whose agent was upgraded long ago, or
-    /// right before a switchover.
-    pub(super) fn has_come_back(view: &ClusterView, state: &ClusterState, began_ms: u64, now_ms: u64) -> bool {
-        let theirs = view.history.iter().rfind(|entry| entry.outcome == Outcome::Served);
-        let is_back = |newest: &HistoryEntry| {
-            // Nobody serves while servers recover, however long that takes.
-            let waited = Duration::try_from_secs_f64(newest.until_writable_ms() / 1000.0).unwrap_or_default();
-            let begun = newest.at_ms.saturating_sub(u64::try_from(waited.as_millis()).unwrap_or(u64::MAX));
-            newest.reason != AppointReason::Switchover
-                && now_ms.saturating_sub(newest.at_ms) < JUST_BACK_MS
-                && begun.saturating_sub(began_ms) < RECOVERS_MS
-        };
-        Self::was_alone(view, state)
-            && state.newest_appointment().is_some_and(is_back)
-            && theirs.is_some_and(|theirs| theirs.at_ms < began_ms)
-    }
-
-    /// Whether its primary has a right to write: one that is named and does not run may come back later than this site.
-    pub(super) fn is_writable(view: &ClusterView) -> bool {
-        serving(view).is_some_and(|member| member.writable)
-    }
-
-    /// Its appointments, as far as they are known.
-    pub(super) fn history(&self) -> Vec<HistoryEntry> {
-        self.read().view.as_ref().map(|view| view.history.clone()).unwrap_or_default()
+    /// The last observation. Before the first one, the view is empty.
+    pub(super) fn observed(&self, replicated: Option<Line>) -> OtherSite {
+        let seen = self.read();
+        let view = seen.view.clone().unwrap_or_default();
+        OtherSite { view, is_from_leader: seen.led, clock_offset_ms: seen.clock_offset_ms, replicated }
     }
 
     /// This cluster serves: when it follows again, somebody else may serve there.
@@ -356,8 +287,8 @@ impl Site {
         let ends: Epoch = serde_json::from_value(begun["epoch"].clone()).context("the epoch that ends there")?;
         loop {
             let view = self.look().await?;
-            match view.handed_over {
-                Some(to) if to.heir == heir && view.epoch > ends => return Ok(to),
+            match standby::final_position(&view, heir, ends) {
+                Some(to) => return Ok(to.clone()),
                 _ if view.epoch == ends && view.remembers_more(&before) && view.switchover.is_none() => {
                     bail!("the other site goes on: {}", view.history.last().map_or("", |entry| &entry.why))
                 }
@@ -373,19 +304,13 @@ impl Site {
         asked.err().map(|error| format!("{error:#}"))
     }
 
-    /// Whether it has stopped for this cluster, and in which of its epochs.
-    pub(super) fn stopped_for(view: &ClusterView, heir: &str) -> Option<Epoch> {
-        let ours = view.handed_over.as_ref().is_some_and(|to| to.heir == heir);
-        (ours && view.primary.is_some_and(MemberId::is_outside)).then_some(view.epoch)
-    }
-
     /// It goes on as before, if it has stopped for this cluster. The epoch was read before the permit was asked for: whoever closes it anew
     /// makes another.
     ///
     /// # Errors
     /// It may still stand still.
     pub(super) async fn take_back(&self, heir: &str, permit: &dyn Permit) -> anyhow::Result<()> {
-        let Some(epoch) = Self::stopped_for(&self.look().await?, heir) else { return Ok(()) };
+        let Some(epoch) = standby::stopped_for(&self.look().await?, heir) else { return Ok(()) };
         ensure!(permit.holds().await, "another agent decides by now");
         self.change("/take-back", &json!({ "epoch": epoch })).await.map(drop)
     }

@@ -13,6 +13,7 @@ use regent_api::ActError;
 use regent_core::ClusterState;
 use regent_core::backup::{RestoreWish, UpgradeStep};
 use regent_core::message::{PeerReply, PeerRequest};
+use regent_core::restore::{UPGRADE_LEAST_S, is_upgrade_due};
 use regent_core::state::{Applied, Command};
 use regent_core::view::{ClusterView, MemberView};
 use regent_supervisor::protocol::{Ask, FileContent};
@@ -22,8 +23,6 @@ use tokio::time::{sleep, timeout};
 
 use super::{Event, Shared, restoring};
 
-/// The least time for it, and for the way back, s.
-pub(super) const LEAST: u32 = 600;
 /// Beside what the rehearsal took: the files that were written since are copied.
 const COPIES: u64 = 300;
 /// Small requests.
@@ -90,13 +89,7 @@ pub(super) fn limit_s(shared: &Shared, wish: &RestoreWish) -> Option<u32> {
     let RestoreWish::Upgrade(UpgradeStep::Begin) = wish else { return None };
     let told = restoring::told(&shared.home, &shared.exchange);
     let seconds = told.and_then(|told| told.rehearsal).map_or(0, |rehearsal| rehearsal.seconds);
-    Some(u32::try_from(seconds.saturating_mul(3).saturating_add(COPIES)).unwrap_or(u32::MAX).max(LEAST))
-}
-
-/// Whether this member's own data are to be upgraded now.
-pub(super) fn is_due(shared: &Shared, state: &ClusterState) -> bool {
-    let restoring = state.restoring.as_ref();
-    restoring.is_some_and(|restoring| restoring.member == shared.me && restoring.upgrade.is_some() && !restoring.back)
+    Some(u32::try_from(seconds.saturating_mul(3).saturating_add(COPIES)).unwrap_or(u32::MAX).max(UPGRADE_LEAST_S))
 }
 
 /// Has them made of the data whose server is stopped. Nothing is exchanged yet.
@@ -114,7 +107,7 @@ pub(super) async fn end(shared: &Shared, state: &watch::Receiver<Arc<ClusterStat
         sleep(Duration::from_secs(1)).await;
     }
     let wanted = restoring::wanted(shared, Some(RestoreWish::Upgrade(UpgradeStep::End)), false);
-    let ended = restoring::run_while(shared, &wanted, || is_due(shared, &state.borrow().clone())).await?;
+    let ended = restoring::run_while(shared, &wanted, || is_upgrade_due(&state.borrow(), shared.me)).await?;
     // Whoever waits for the end of it has what there is removed.
     ended.map(drop).ok_or_else(|| "the upgrade was called off".to_owned())
 }

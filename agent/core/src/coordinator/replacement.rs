@@ -115,13 +115,13 @@ impl Coordinator {
                 self.renewed.map_or(Duration::ZERO, |(_, at)| now.at_least_since(at))
             }
             // So long its own agent has waited for it.
-            AppointReason::Unhealthy if Reason::ServerStalled.is_in(&why) => self.state.stall_patience(),
+            AppointReason::Unhealthy if Reason::ServerStalled.is_in(why) => self.state.stall_patience(),
             AppointReason::Unhealthy => self.state.health_patience(self.age(now)),
             _ => Duration::ZERO,
         };
         let in_vain = match reason {
             AppointReason::Switchover | AppointReason::Forced => 0,
-            _ => self.state.in_vain(self.age(now), reason == AppointReason::Unhealthy && !Reason::ServerStalled.is_in(&why)),
+            _ => self.state.in_vain(self.age(now), reason == AppointReason::Unhealthy && !Reason::ServerStalled.is_in(why)),
         };
         let forced = request.as_ref().is_some_and(|request| request.allow_data_loss);
         let reported = self.seen.get(&primary.member).is_some_and(|seen| seen.report.vacated >= primary.epoch);

@@ -121,7 +121,7 @@ impl Environment {
             Some(Password::Text(password)) => {
                 let path = self.socket.with_file_name(name);
                 // The end of the line is not read. One of the password's own is: clients of the same Secret have it too.
-                let written = write_private(&path, &format!("{}\n", password.reveal())).map(|()| path.clone());
+                let written = write_private(&path, format!("{}\n", password.reveal())).map(|()| path.clone());
                 written.map(Some).map_err(|error| anyhow::anyhow!("cannot write {}: {error}", path.display()))
             }
         }

@@ -1,11 +1,12 @@
 //! A person asks the cluster to take the writes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use regent_api::ActError;
-use regent_core::logical::{NOTHING_TO_TAKE, Note, Stage, unready};
+use regent_core::logical::{Note, Stage, cutover};
 use regent_engine::EngineError;
 use regent_engine::postgres::Logical;
 use serde_json::{Value, json};
@@ -52,12 +53,10 @@ fn refused(error: EngineError) -> ActError {
 }
 
 async fn see_ready(shared: &Shared, mover: &Mover, logical: &Logical, note: &Note, lost: bool) -> Result<(), ActError> {
-    let obstacle = match note.stage {
-        Stage::Taken | Stage::Tidying | Stage::Done => Some(format!("{NOTHING_TO_TAKE}: it has taken over already")),
-        // Whether it is open does not matter: it is closed when it comes back.
-        _ if lost => lost_obstacle(logical, note).await.map_err(refused)?,
-        Stage::Closing | Stage::Opening => Some("the last take-over is being given back".to_owned()),
-        Stage::Following => match mover.standing(shared, logical, note).await.map_err(refused)? {
+    let obstacle = match cutover::obstacle(note.stage, lost) {
+        Some(why) => Some(why),
+        None if lost => lost_obstacle(logical, note).await.map_err(refused)?,
+        None => match mover.standing(shared, logical, note).await.map_err(refused)? {
             Standing::Due(step) => Some(step.to_string()),
             Standing::Stopped(_, what) | Standing::Unverified(what) | Standing::Waits(what) => Some(what),
             Standing::Follows(_) => None,
@@ -67,17 +66,11 @@ async fn see_ready(shared: &Shared, mover: &Mover, logical: &Logical, note: &Not
 }
 
 async fn lost_obstacle(logical: &Logical, note: &Note) -> Result<Option<String>, EngineError> {
-    if logical.is_there().await? {
-        return Ok(Some("the old server answers, or did within five seconds: take over without --lost".to_owned()));
+    let (source_answers, mut progress) = (logical.is_there().await?, BTreeMap::new());
+    for database in note.copies.keys().filter(|_| !source_answers) {
+        progress.extend(logical.progress(database).await?.map(|here| (database.as_str(), here)));
     }
-    let mut copies = Vec::new();
-    for (database, print) in &note.copies {
-        match logical.progress(database).await?.filter(|here| print.is_some() && !here.has_gap) {
-            Some(here) => copies.push(here),
-            None => return Ok(Some(format!("the cluster has no whole copy of {database}"))),
-        }
-    }
-    Ok(unready(&copies))
+    Ok(cutover::obstacle_without_source(note, source_answers, &progress))
 }
 
 async fn carry_out(shared: &Shared, mover: &Mover, logical: &Logical, note: &Note, lost: bool) -> Result<Value, ActError> {
@@ -109,7 +102,7 @@ async fn give_back(logical: &Logical, why: &EngineError) -> ActError {
     tracing::warn!(error = %why, "The take-over has failed");
     let is_open = match logical.note().await {
         Ok(Some(note)) if note.stage == Stage::Following => true,
-        Ok(Some(note)) if Stage::READ_ONLY.contains(&note.stage) => logical.give_back(&note).await.is_ok(),
+        Ok(Some(note)) if cutover::needs_rollback(note.stage) => logical.give_back(&note).await.is_ok(),
         _ => false,
     };
     match is_open {

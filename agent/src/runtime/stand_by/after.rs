@@ -1,8 +1,9 @@
 //! After the take-over: the server outside stays closed, or people are told.
 
-use regent_core::state::{Command, taken_over};
+use regent_core::standby::Verdict;
+use regent_core::state::Command;
 use regent_core::view::ClusterView;
-use regent_core::{ClusterState, MemberId};
+use regent_core::{ClusterState, Reason};
 
 use super::permit::Heir;
 use super::{LOOK, PROPOSE, StandBy};
@@ -20,46 +21,39 @@ impl StandBy {
         }
     }
 
-    /// The site that this one has taken over from follows, or is made to.
+    /// Carries out the [`Verdict`] on the other site. Returns the warning to show.
     async fn watch_site(&self, state: &ClusterState, site: &Site) -> Option<String> {
-        // Gone, or nobody serves there yet.
-        let view = site.look().await.ok()?;
-        let gave_up = state.gave_up_outside();
-        if gave_up && view.primary.is_some_and(MemberId::is_outside) && site.is_sure() {
-            self.settle(state.epoch).await;
-        }
-        let address = Site::serving(&view)?;
-        if Site::is_later(&view, taken_over(&state.history)) {
-            return Some(format!(
-                "the other site has taken over from this one, and takes the writes: {address} serves there; this one is closed by it, or stop it"
-            ));
-        }
-        // Founded anew under these addresses, or somebody else's: it was never given up, and is nothing to step aside for.
-        let held = self.known().and_then(|(known, _)| known.line()).filter(|held| !held.cluster.is_empty());
-        if held.is_some_and(|held| held.cluster != view.cluster_id) {
-            return Some(format!(
-                "another cluster serves at {address}, in the place of the site that this one has taken over from: correct `move_in.site`"
-            ));
-        }
-        if gave_up && site.is_sure() && Site::is_writable(&view) && Site::has_come_back(&view, state, self.began_ms, wall_ms()) {
-            return Some(self.step_aside(state, &view, &address).await);
-        }
-        if gave_up && Site::was_alone(&view, state) {
-            return Some(format!(
-                "{address} of the other site has served while this one was away, and both take writes: stop the site that is not to count"
-            ));
-        }
-        if gave_up {
-            match self.shut(&Heir(&self.shared, state.epoch)).await {
-                Ok(_) => {
-                    tracing::warn!(address, "The other site, which was given up for lost, came back: it is closed");
-                    self.settle(state.epoch).await;
-                    return None;
-                }
-                Err(error) => tracing::error!(%error, "The other site came back, and is not closed"),
+        site.look().await.ok()?;
+        let other = site.observed(self.known().and_then(|(known, _)| known.line()));
+        let address = Site::serving(&other.view).unwrap_or_default();
+        match other.verdict(state, self.began_ms, wall_ms()) {
+            Verdict::Idle => None,
+            Verdict::Settle => {
+                self.settle(state.epoch).await;
+                None
             }
+            Verdict::Superseded => Some(Reason::SiteSuperseded.tag(format!(
+                "the other site was promoted after this one, and {address} takes the writes: let it fence this site, or stop this site"
+            ))),
+            Verdict::Foreign => Some(Reason::SiteForeign.tag(format!(
+                "another cluster serves at {address}, in place of the other site: correct `move_in.site`"
+            ))),
+            Verdict::StepDown => Some(Reason::SiteSteppedDown.tag(self.step_aside(state, &other.view, &address).await)),
+            Verdict::Fence if self.fence_site(state, &address).await => None,
+            Verdict::Fence | Verdict::SplitBrain => Some(Reason::SiteSplitBrain.tag(format!(
+                "split brain: this cluster and {address} both accept writes: choose the site to keep, and stop the other"
+            ))),
         }
-        Some(format!("the other site takes writes, too, which this cluster never gets: {address} serves there"))
+    }
+
+    async fn fence_site(&self, state: &ClusterState, address: &str) -> bool {
+        if let Err(error) = self.shut(&Heir(&self.shared, state.epoch)).await {
+            tracing::error!(%error, "The other site came back, and is not closed");
+            return false;
+        }
+        tracing::warn!(address, "The other site, which was given up for lost, came back: it is closed");
+        self.settle(state.epoch).await;
+        true
     }
 
     /// Nothing is given up by this: the members keep what they hold until a person says which site is to count.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use regent_consensus::ProposeError;
 use regent_core::message::{Answer, Order, PeerRequest};
 use regent_core::state::Command;
-use regent_core::{Epoch, MemberId, Position};
+use regent_core::{Epoch, MemberId, Position, standby};
 use regent_engine::{EngineError, Fault, Permit};
 
 use super::permit::Term;
@@ -57,7 +57,7 @@ impl StandBy {
         }
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
         // If this attempt failed nobody could tell what it had closed from what this cluster gave away.
-        if state.primary.as_ref().is_some_and(|primary| primary.handed_over.is_some()) {
+        if standby::unconfirmed_hand_over(&state).is_some() {
             let reason = "the leader of the other site has not said yet that it serves: ask again in a moment".to_owned();
             return Some(Answer::Refused { reason });
         }

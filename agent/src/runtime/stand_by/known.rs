@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
-use regent_core::line::{Kin, Line, may_be_replaced};
+use regent_core::line::{Kin, Line};
 use regent_core::state::Beginnings;
 use regent_core::{ClusterState, EngineKind, MemberId, ServerTls};
 use regent_engine::traits::DatabaseEngine;
@@ -189,7 +189,7 @@ impl Known {
 
     /// Whether a copy of the other site's may take the place of what this member holds, without a person's word.
     pub(in crate::runtime) fn may_replace(&self, own: &ClusterState) -> bool {
-        self.site.as_ref().is_none_or(|site| may_be_replaced(own, self.line().as_ref(), &site.history()))
+        self.site.as_ref().is_none_or(|site| site.observed(self.line()).may_replace(own))
     }
 
     /// It has been copied; or a person says that whatever the other site has is to count.

@@ -8,7 +8,7 @@ use regent_core::line::Kin;
 use regent_core::message::{Report, Role, ServerStatus};
 use regent_core::state::{Command, Phase};
 use regent_core::view::{ClusterView, MemberView};
-use regent_core::{ClusterState, EngineKind, MemberId};
+use regent_core::{ClusterState, EngineKind, MemberId, standby};
 use regent_engine::Finding;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -49,8 +49,8 @@ impl StandBy {
             match site.look().await {
                 Ok(view) => {
                     // What it has given this cluster may still be wanted.
-                    let given = state.primary.as_ref().is_some_and(|primary| primary.handed_over.is_some());
-                    let closed = Site::stopped_for(&view, &self.cluster_id()).is_some();
+                    let given = standby::unconfirmed_hand_over(state).is_some();
+                    let closed = standby::stopped_for(&view, &self.cluster_id()).is_some();
                     self.keep_open(state, closed && !given).await;
                     let serves = Site::serving(&view).is_some();
                     if given && serves && site.is_sure() {

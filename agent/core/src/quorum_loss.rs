@@ -1,0 +1,52 @@
+//! Decides whether one member may continue alone after a majority is lost ([`crate::state::Command::GoOnAlone`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{ClusterState, MemberId};
+
+/// The peer addresses of the members that are given up. The operator must have `named` all others, and `me` must have data.
+///
+/// # Errors
+/// The reason for the refusal.
+pub fn given_up(state: &ClusterState, me: MemberId, named: &BTreeSet<MemberId>) -> Result<BTreeMap<MemberId, String>, String> {
+    if state.members.get(&me).is_some_and(|info| info.witness) {
+        return Err(format!(
+            "{me} is a witness and has no data: recover a member that has some; if none is left, load a backup into a new cluster"
+        ));
+    }
+    let others = state.members.iter().filter(|(id, _)| **id != me);
+    let addresses: BTreeMap<MemberId, String> = others.map(|(id, info)| (*id, info.peer_address.clone())).collect();
+    if !addresses.keys().eq(named) {
+        let names: Vec<String> = addresses.keys().map(ToString::to_string).collect();
+        return Err(format!("the others are {}: all of them must be lost, and named", names.join(", ")));
+    }
+    Ok(addresses)
+}
+
+/// Refuses while a member that was given up accepts connections, because it may be a writable primary. The agent checks this on the
+/// request, and again before it rewrites its Raft log.
+///
+/// # Errors
+/// The reason for the refusal.
+pub fn check_unreachable(reachable: impl IntoIterator<Item = MemberId>) -> Result<(), String> {
+    reachable.into_iter().next().map_or(Ok(()), |who| {
+        Err(format!("{who} is there still: stop its agent and its server for good first, or bring the majority back"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::MemberInfo;
+
+    #[test]
+    fn only_a_member_with_data_goes_on_alone_and_only_without_all_others() {
+        let member = |id: u64, witness: bool| (MemberId(id), MemberInfo { witness, ..MemberInfo::default() });
+        let members = BTreeMap::from([member(1, false), member(2, false), member(3, true)]);
+        let state = ClusterState { members, ..ClusterState::default() };
+        let ids = |ids: [u64; 2]| BTreeSet::from(ids.map(MemberId));
+        assert!(given_up(&state, MemberId(1), &ids([2, 3])).unwrap().keys().eq(&ids([2, 3])));
+        assert!(given_up(&state, MemberId(1), &ids([2, 2])).unwrap_err().contains("m2, m3"));
+        assert!(given_up(&state, MemberId(3), &ids([1, 2])).unwrap_err().contains("m3 is a witness"));
+    }
+}

@@ -1,0 +1,137 @@
+//! Sequences a restore in place or a major upgrade, on the member that has prepared the new data directory.
+//!
+//! ```text
+//!   become primary ──► save a ticket ──► propose the swap ──► the member swaps its directories ──► it serves the new data
+//! ```
+//!
+//! Each step follows from the replicated state and the ticket, so a restarted agent continues and never swaps twice.
+
+use crate::backup::{RestoreWish, UpgradeStep};
+use crate::settings::Durability;
+use crate::state::{Command, Phase, SyncMode};
+use crate::{ClusterState, MemberId};
+
+/// The least time that an upgrade or its rollback is given, in seconds.
+pub const UPGRADE_LEAST_S: u32 = 600;
+
+/// A request to swap the data directory.
+#[derive(Clone, Debug)]
+pub struct Swap {
+    /// The member that has the new data.
+    pub member: MemberId,
+    /// Return to the data that the last swap has replaced.
+    pub undo: bool,
+    /// Set for a major upgrade: its time limit in seconds.
+    pub upgrade_limit_s: Option<u32>,
+    /// The new data, described for the history.
+    pub description: String,
+}
+
+/// Identifies one swap. It must be durable before the swap is proposed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket {
+    /// The number of swaps that the cluster had begun before.
+    pub since: u64,
+    /// The data incarnation ([`ClusterState::life`]) after a success.
+    pub life: u64,
+}
+
+/// The agent's next action.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Next {
+    /// Ask again later.
+    Wait,
+    /// Propose this, and ask again.
+    Propose(Box<Command>),
+    /// This phase is complete.
+    Done,
+    /// The cluster has cancelled the swap, and keeps its data.
+    Cancelled,
+    /// The swap cannot begin, for this reason.
+    Refused(String),
+}
+
+/// Why `member` cannot carry out `request` now.
+#[must_use]
+pub fn obstacle(state: &ClusterState, member: MemberId, request: &RestoreWish) -> Option<&'static str> {
+    if *request == RestoreWish::Done {
+        return None;
+    }
+    // A rehearsal does not change the cluster.
+    if state.settings.durability == Durability::Strict && *request != RestoreWish::Upgrade(UpgradeStep::Rehearse) {
+        return Some(
+            "durability is strict, and until others have copied the restored data one server alone acknowledges: \
+             `regentctl config set durability=sync` first, and strict again afterwards",
+        );
+    }
+    let is_tagged = state.members.get(&member).is_some_and(|info| info.tags.nofailover);
+    let is_candidate = !is_tagged && (state.sync.mode == SyncMode::Async || state.sync.members.contains(&member));
+    (!is_candidate && !is_primary(state, member))
+        .then_some("this member cannot become primary now, as the one that restores must: name another by --member")
+}
+
+/// Whether `member` is to run `pg_upgrade` on its stopped data now.
+#[must_use]
+pub fn is_upgrade_due(state: &ClusterState, member: MemberId) -> bool {
+    state.restoring.as_ref().is_some_and(|restoring| restoring.member == member && restoring.upgrade.is_some() && !restoring.back)
+}
+
+fn is_primary(state: &ClusterState, member: MemberId) -> bool {
+    state.primary.as_ref().is_some_and(|primary| primary.member == member)
+}
+
+impl Swap {
+    /// The first phase. Only the primary has every write, so only its replaced data are a complete rollback.
+    #[must_use]
+    pub fn become_primary(&self, state: &ClusterState) -> Next {
+        if self.may_begin(state) {
+            return Next::Done;
+        }
+        if state.switchover.as_ref().is_some_and(|pending| pending.epoch == state.epoch) {
+            return Next::Wait;
+        }
+        let (to, reason) = (Some(self.member), format!("it is about to take in {}", self.description));
+        Next::Propose(Box::new(Command::RequestSwitchover { epoch: state.epoch, to, allow_data_loss: false, reason }))
+    }
+
+    /// `None`: the member keeps no data to return to.
+    #[must_use]
+    pub fn ticket(&self, state: &ClusterState) -> Option<Ticket> {
+        let kept = state.before.filter(|before| before.member == self.member);
+        let life = if self.undo { kept?.life } else { state.lives.max(state.life) + 1 };
+        Some(Ticket { since: state.lives, life })
+    }
+
+    /// The second phase.
+    #[must_use]
+    pub fn advance(&self, state: &ClusterState, ticket: Ticket) -> Next {
+        let has_ended = state.lives > ticket.since;
+        match &state.restoring {
+            Some(restoring) if restoring.member != self.member => Next::Refused(format!("{} restores", restoring.member)),
+            Some(_) => Next::Wait,
+            None if has_ended && state.life != ticket.life => Next::Cancelled,
+            None if has_ended && self.serves(state) => Next::Done,
+            None if has_ended => Next::Wait,
+            None if self.may_begin(state) => Next::Propose(Box::new(self.command(state, ticket))),
+            None => Next::Refused("another member has become primary meanwhile: ask again".to_owned()),
+        }
+    }
+
+    fn command(&self, state: &ClusterState, ticket: Ticket) -> Command {
+        let (member, epoch, back, why) = (self.member, state.epoch, self.undo, format!("restored: {}", self.description));
+        // The rollback of an upgrade changes the version too.
+        match self.upgrade_limit_s.or_else(|| state.is_of_other_version(ticket.life).then_some(UPGRADE_LEAST_S)) {
+            Some(limit_s) => Command::Upgrade { member, epoch, back, why, limit_s },
+            None => Command::Restore { member, epoch, back, why },
+        }
+    }
+
+    fn serves(&self, state: &ClusterState) -> bool {
+        state.names(self.member, state.epoch) && state.phase_of(state.epoch) == Some(&Phase::Serving)
+    }
+
+    /// Restored data may fail to start, so a rollback does not wait for them to serve.
+    fn may_begin(&self, state: &ClusterState) -> bool {
+        self.serves(state) || (self.undo && is_primary(state, self.member))
+    }
+}
