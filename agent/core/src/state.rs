@@ -13,13 +13,12 @@ mod restoring;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 pub use beginnings::Beginnings;
 pub use command::{Applied, Appointment, Command, Rejection, SyncChange};
 pub use members::LEFT_OUT;
 pub use outside::{HandedOver, taken_over};
 pub use restoring::{Before, Restoring};
+use serde::{Deserialize, Serialize};
 
 use crate::Reason;
 use crate::ids::{EngineKind, Epoch, MemberId};
@@ -84,6 +83,9 @@ pub struct ClusterState {
     /// How often an exchange was agreed on: the highest such number that was ever given.
     #[serde(default, skip_serializing_if = "is_first")]
     pub lives: u64,
+    /// The value of `lives` at the last completed rollback.
+    #[serde(default, skip_serializing_if = "is_first")]
+    pub rolled_back: u64,
     /// A restore in place that was agreed on, and has not ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restoring: Option<Restoring>,

@@ -7,6 +7,7 @@
 //! ```
 
 use super::{Exchange, Goal, Member, Op, OpOutcome, Server, What};
+use crate::EngineKind;
 use crate::time::Clocks;
 
 /// A restored server that did not start so often never will.
@@ -120,7 +121,10 @@ impl Member {
     /// Whoever serves the newest epoch has the data that count; whoever follows with others is copied anew.
     pub(super) fn note_life(&mut self) {
         let known = self.state.lives >= self.record.lives && self.state.restoring.is_none() && self.record.exchange.is_none();
-        if self.record.life == self.state.life || !known || self.record.kept.contains(&self.state.life) {
+        // A rollback reuses an incarnation's number. A replica may have received restored rows without recording it, and MariaDB's
+        // reused GTIDs would hide them.
+        let is_suspect = self.config.engine == EngineKind::Mariadb && self.record.lives < self.state.rolled_back;
+        if (self.record.life == self.state.life && !is_suspect) || !known || self.record.kept.contains(&self.state.life) {
             return;
         }
         if let Goal::Follow { epoch, .. } = &self.goal

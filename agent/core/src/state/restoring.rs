@@ -143,9 +143,10 @@ impl ClusterState {
 
     /// The appointment is made. No replica is known to hold anything of a life that begins: nobody's acknowledgement counts yet.
     pub(super) fn live(&mut self, member: MemberId, begins: Option<u64>) {
-        let restored = self.restoring.take().is_some_and(|restoring| Some(restoring.life) == begins);
+        let restored = self.restoring.take().filter(|restoring| Some(restoring.life) == begins);
         let Some(life) = begins else { return };
-        self.before = restored.then_some(Before { member, life: self.life });
+        self.before = restored.is_some().then_some(Before { member, life: self.life });
+        self.rolled_back = restored.filter(|restoring| restoring.back).map_or(self.rolled_back, |rollback| rollback.number);
         self.life = life;
         if self.sync.mode == SyncMode::Sync {
             self.sync.mode = SyncMode::Degraded;
