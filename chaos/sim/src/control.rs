@@ -45,13 +45,23 @@ pub enum Control {
     EndToldEarly,
     /// A machine that has restarted takes its memory for the old one.
     MemoryNotMissed,
+    /// The data directories are swapped before the member's record says so.
+    SwapNotRecorded,
+    /// A restarted agent draws a new ticket for a restore that has begun.
+    TicketForgotten,
+    /// An upgrade converts a copy from before the server was stopped.
+    UpgradeOfAStaleCopy,
+    /// A member continues alone although another one accepts connections.
+    ReachableMembersIgnored,
+    /// A member that continues alone uses the next epoch that it knows.
+    EpochsNotSkipped,
 }
 
 // === impl Control ===
 
 impl Control {
     /// Those that must be found within the seeds of a test.
-    pub const FOUND: [Self; 19] = [
+    pub const FOUND: [Self; 24] = [
         Self::AcknowledgesOutsideTheSet,
         Self::RecordForgotten,
         Self::ReconnectsByItself,
@@ -71,6 +81,11 @@ impl Control {
         Self::ProofSkipped,
         Self::EndToldEarly,
         Self::MemoryNotMissed,
+        Self::SwapNotRecorded,
+        Self::TicketForgotten,
+        Self::UpgradeOfAStaleCopy,
+        Self::ReachableMembersIgnored,
+        Self::EpochsNotSkipped,
     ];
 
     /// Whether only the lease is without it: a cluster that waits for nobody's acknowledgement shows it soonest.

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Parser;
-use regent_sim::{Control, Coverage, Options, run};
+use regent_sim::{Control, Coverage, Maintenance, Options, run};
 
 /// Runs real decisions in a made-up world, from seeds. Exit code 1 means that an invariant broke.
 #[derive(Debug, Parser)]
@@ -29,6 +29,9 @@ struct Arguments {
     /// Print a line of each seed.
     #[arg(long)]
     verbose: bool,
+    /// Run an operator's procedure during the faults.
+    #[arg(long)]
+    maintenance: Option<Maintenance>,
     /// Switch a safeguard off.
     #[arg(long)]
     control: Option<Control>,
@@ -48,6 +51,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
     if let Some(steps) = arguments.steps {
         options.faults = steps * regent_sim::clock::MS;
     }
+    options.maintenance = arguments.maintenance;
     options.trace = arguments.trace;
     match arguments.control {
         Some(control) => options.without(control),

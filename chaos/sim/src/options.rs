@@ -6,6 +6,17 @@ use regent_core::settings::Durability;
 use crate::clock::{MS, Micros};
 use crate::control::Control;
 
+/// An operator's procedure that runs during the faults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Maintenance {
+    /// A restore in place, and sometimes its rollback.
+    Restore,
+    /// A major upgrade, and sometimes its rollback.
+    Upgrade,
+    /// One member continues alone.
+    QuorumLoss,
+}
+
 /// One run.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -25,6 +36,8 @@ pub struct Options {
     pub faults: Micros,
     /// How long the cluster may take to be well again afterwards.
     pub patience: Micros,
+    /// An operator's procedure.
+    pub maintenance: Option<Maintenance>,
     /// A safeguard that is off.
     pub control: Option<Control>,
     /// Keep a line of each event.
@@ -58,6 +71,7 @@ impl Options {
             memory: (seed / 10) % 3 == 2,
             faults: 15_000 * MS,
             patience: 60_000 * MS,
+            maintenance: None,
             control: None,
             trace: false,
         }
@@ -70,6 +84,12 @@ impl Options {
     pub fn without(mut self, control: Control) -> Self {
         self.control = Some(control);
         self.memory |= control == Control::MemoryNotMissed;
+        self.maintenance = match control {
+            Control::SwapNotRecorded | Control::TicketForgotten => Some(Maintenance::Restore),
+            Control::UpgradeOfAStaleCopy => Some(Maintenance::Upgrade),
+            Control::ReachableMembersIgnored | Control::EpochsNotSkipped => Some(Maintenance::QuorumLoss),
+            _ => self.maintenance,
+        };
         if control.is_of_the_lease() {
             self.durability = Durability::Async;
         }

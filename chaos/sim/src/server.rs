@@ -48,6 +48,8 @@ pub struct Data {
     pub upstream: Option<usize>,
     /// A start lets nobody in before it has received, or ended its recovery alone.
     pub closed: bool,
+    /// The data incarnation. Each restore in place begins a new one.
+    pub life: u64,
 }
 
 /// A running server.
@@ -142,6 +144,7 @@ impl Server {
             locked: BTreeSet::new(),
             upstream: None,
             closed: false,
+            life: 0,
         };
         Self { origin, engine, data, process: None }
     }

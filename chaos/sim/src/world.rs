@@ -8,6 +8,8 @@ mod machines;
 mod members;
 mod operations;
 mod probes;
+mod quorum_loss;
+mod restores;
 mod streams;
 
 use std::collections::BTreeMap;
@@ -66,6 +68,9 @@ pub struct World {
     /// Events that have happened.
     pub events: u64,
     next: u64,
+    restores: restores::Restores,
+    /// The member that continues alone.
+    pub survivor: Option<usize>,
 }
 
 // === impl World ===
@@ -93,6 +98,8 @@ impl World {
             calm: true,
             events: 0,
             next: 0,
+            restores: restores::Restores::default(),
+            survivor: None,
             options,
         };
         for node in 0..count {

@@ -47,4 +47,9 @@ controls! {
     a_rule_that_is_not_proved_loses_a_write: ProofSkipped => "no_acked_loss";
     a_memory_that_is_lost_and_not_missed_loses_a_write: MemoryNotMissed => "no_acked_loss";
     an_end_that_is_told_early_makes_two_writers: EndToldEarly => "one_writer" | "vacated_is_final";
+    a_swap_that_is_not_recorded_first_is_found: SwapNotRecorded => "right_data" | "no_acked_loss";
+    a_forgotten_ticket_restores_twice: TicketForgotten => "one_swap_per_request";
+    an_upgrade_of_a_stale_copy_loses_writes: UpgradeOfAStaleCopy => "no_acked_loss";
+    continuing_alone_beside_a_live_member_is_found: ReachableMembersIgnored => "one_writer" | "fenced_before_promote" | "no_acked_loss";
+    continuing_alone_in_the_next_epoch_reuses_one: EpochsNotSkipped => "epochs_grow";
 }

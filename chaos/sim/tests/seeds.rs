@@ -1,6 +1,6 @@
 //! Seeds without a violation, and proof that much went wrong in them.
 
-use regent_sim::{Coverage, Options, run};
+use regent_sim::{Coverage, Maintenance, Options, run};
 
 const SEEDS: u64 = 400;
 /// Other ones in each run of CI.
@@ -68,4 +68,20 @@ fn the_same_seed_is_the_same_run_to_the_byte() {
 fn a_trace_changes_nothing() {
     let (plain, traced) = (run(Options::of(9)), run(Options { trace: true, ..Options::of(9) }));
     assert_eq!((plain.events, plain.acknowledged), (traced.events, traced.acknowledged));
+}
+
+#[test]
+fn restores_upgrades_and_quorum_loss_break_no_invariant() {
+    let swaps = ["swaps done", "swaps rolled back", "swaps cancelled"].as_slice();
+    for (maintenance, wanted) in
+        [(Maintenance::Restore, swaps), (Maintenance::Upgrade, swaps), (Maintenance::QuorumLoss, &["quorums lost"])]
+    {
+        let mut coverage = Coverage::default();
+        for seed in 1..=SEEDS {
+            let report = run(Options { maintenance: Some(maintenance), ..Options::of(seed) });
+            assert_eq!(report.violation, None, "{maintenance:?}, seed {seed}");
+            coverage.add(&report.coverage);
+        }
+        assert!(wanted.iter().all(|what| coverage.count(what) > 0), "{maintenance:?}:\n{coverage}");
+    }
 }

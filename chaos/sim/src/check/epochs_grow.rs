@@ -12,6 +12,11 @@ pub struct EpochsGrow {
 // === impl EpochsGrow ===
 
 impl EpochsGrow {
+    /// One member continues alone from `epoch`.
+    pub fn continued_from(&mut self, epoch: Epoch) {
+        self.committed = epoch;
+    }
+
     /// An appointment was committed.
     ///
     /// # Errors

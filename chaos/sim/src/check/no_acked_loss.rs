@@ -15,6 +15,11 @@ pub struct NoAckedLoss {
 // === impl NoAckedLoss ===
 
 impl NoAckedLoss {
+    /// The operator has chosen which writes count from now on. Returns those that counted before.
+    pub fn replace(&mut self, writes: BTreeSet<WriteId>) -> BTreeSet<WriteId> {
+        std::mem::replace(&mut self.acked, writes)
+    }
+
     /// How many writes were acknowledged.
     #[must_use]
     pub fn count(&self) -> usize {

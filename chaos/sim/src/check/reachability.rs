@@ -15,7 +15,10 @@ pub fn obstacle(world: &World) -> Option<String> {
     if primary.phase != Phase::Serving {
         return Some(format!("{} is {:?}", primary.epoch, primary.phase));
     }
-    if state.settings.durability == Durability::Strict {
+    if world.is_restoring() {
+        return Some("the restore has not ended".to_owned());
+    }
+    if state.settings.durability == Durability::Strict || world.survivor.is_some() {
         return None; // Writes wait for a lone replica that must be copied anew: a person decides.
     }
     let now = |node: usize| world.nodes[node].clock.read(world.now);

@@ -64,8 +64,8 @@ impl World {
         }
     }
 
-    fn quorum(&self) -> usize {
-        self.nodes.len() / 2 + 1
+    pub(super) fn quorum(&self) -> usize {
+        if self.survivor.is_some() { 1 } else { self.nodes.len() / 2 + 1 }
     }
 
     fn has_majority(&self, node: usize) -> bool {
@@ -280,6 +280,7 @@ impl World {
                 let epoch: Epoch = self.raft.newest().epoch;
                 let verdict = self.checks.epochs.committed(epoch);
                 self.checks.judge("epochs_grow", verdict);
+                self.judge_life(before.life, node_of(appointment.member));
                 // Whoever has forgotten meanwhile what it was chosen for will not open.
                 if !self.options.memory {
                     self.holds_acknowledged(node_of(appointment.member), epoch);

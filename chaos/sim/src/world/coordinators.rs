@@ -80,11 +80,11 @@ impl World {
 
     /// Asks everybody whether this term is still the newest; a majority that says so confirms the leader.
     fn read_index(&mut self, node: usize, incarnation: u64, term: u64, id: u64) {
-        if self.is_off(Control::QuorumSkipped) {
+        if self.is_off(Control::QuorumSkipped) || self.quorum() == 1 {
             self.after(MS, move |world| world.coordinator_in(node, incarnation, term, Input::ReadDone { id, ok: true }));
             return;
         }
-        let quorum = self.nodes.len() / 2 + 1;
+        let quorum = self.quorum();
         let confirmed = Rc::new(Cell::new(1_usize));
         let told = Rc::new(Cell::new(false));
         for peer in (0..self.nodes.len()).filter(|peer| *peer != node) {

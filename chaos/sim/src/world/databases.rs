@@ -100,6 +100,7 @@ impl World {
         self.checks.judge("epochs_grow", opened);
         self.checks.judge("vacated_is_final", vacated);
         self.checks.judge("promise_kept", promised);
+        self.judge_served_data(node, epoch);
         if let Some(process) = &mut self.nodes[node].server.process {
             process.writable = Some(epoch);
             process.epoch = epoch;
@@ -159,7 +160,12 @@ impl World {
             None => process.receiver.is_some(),
         });
         // Only PostgreSQL's servers start so, and its replicas acknowledge what is on their disks.
-        if closes && self.random.chance(10) && !self.options.memory {
+        // A known limit: such a replica needs a primary to start, so it cannot be the survivor of a quorum loss.
+        if closes
+            && self.random.chance(10)
+            && !self.options.memory
+            && self.options.maintenance != Some(crate::Maintenance::QuorumLoss)
+        {
             self.nodes[node].server.data.closed = true;
             self.coverage.note("starts that let nobody in");
         }

@@ -10,6 +10,7 @@ use regent_core::state::Command;
 use super::{World, id_of, node_of};
 use crate::clock::{MS, Micros};
 use crate::control::Control;
+use crate::options::Maintenance;
 
 // === impl World ===
 
@@ -17,6 +18,11 @@ impl World {
     /// Faults happen from now until `until`.
     pub fn disturb(&mut self, until: Micros) {
         self.calm = false;
+        match self.options.maintenance {
+            Some(Maintenance::QuorumLoss) => self.plan_quorum_loss(),
+            Some(Maintenance::Restore | Maintenance::Upgrade) => self.plan_restore(),
+            None => {}
+        }
         self.disturb_again(until);
     }
 

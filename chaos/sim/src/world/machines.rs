@@ -15,7 +15,7 @@ use crate::node::{Agent, Supervisor};
 
 impl World {
     pub(super) fn start_supervisor(&mut self, node: usize) {
-        if self.nodes[node].witness || self.nodes[node].supervisor.is_some() {
+        if self.nodes[node].witness || self.nodes[node].supervisor.is_some() || self.is_lost(node) {
             return;
         }
         let nonce = Nonce(self.random.number());
@@ -27,7 +27,7 @@ impl World {
     }
 
     pub(super) fn start_agent(&mut self, node: usize) {
-        if self.nodes[node].agent.is_some() {
+        if self.nodes[node].agent.is_some() || self.is_lost(node) {
             return;
         }
         self.nodes[node].incarnation += 1;

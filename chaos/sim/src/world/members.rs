@@ -60,6 +60,8 @@ impl World {
         let machine = &mut self.nodes[node];
         let done = machine.disk_busy_until.max(self.now) + took;
         machine.disk_busy_until = done;
+        let is_unrecorded = self.options.control == Some(Control::SwapNotRecorded);
+        let record = if is_unrecorded { Record { exchange: None, ..record } } else { record };
         machine.writing = Some(record.clone());
         let forgets = self.options.control == Some(Control::RecordForgotten);
         self.after(done - self.now, move |world| {

@@ -19,7 +19,7 @@ const LOOK_AGAIN: Micros = 20 * MS;
 const ASSIST_AGAIN: Micros = 300 * MS;
 
 /// Between the names of a server's data directories.
-const COPIED: u32 = 0x100;
+pub(super) const COPIED: u32 = 0x100;
 
 /// A running operation.
 #[derive(Clone, Debug)]
@@ -48,6 +48,7 @@ impl World {
         let (low, high) = match &op {
             Op::Initialise => (100, 400),
             Op::Start => (50, 300),
+            Op::TakeIn { .. } => (20, 400),
             Op::Reclone { .. } => (300, 1500),
             Op::Promote { .. } | Op::Stop => (5, 60),
             _ => (1, 25),
@@ -89,8 +90,10 @@ impl World {
                 self.done(&running, OpOutcome::Done);
             }
             Op::Reclone { donor, .. } => self.reclone(&running, node_of(donor)),
-            // Nobody restores here.
-            Op::TakeIn { .. } => self.failed(&running, "there is nothing to take in", false),
+            Op::TakeIn { now, life, new } => {
+                let outcome = self.take_in(node, (now, life), new);
+                self.done(&running, outcome);
+            }
             _ => self.perform_on_running(running, op),
         }
     }

@@ -1,0 +1,83 @@
+//! Recovery from quorum loss: one member, which may have missed failovers, continues alone.
+
+use std::sync::Arc;
+
+use regent_core::quorum_loss;
+use regent_core::state::{Command, LEFT_OUT, Phase};
+
+use super::{World, id_of};
+use crate::clock::MS;
+use crate::control::Control;
+
+impl World {
+    pub(super) fn is_lost(&self, node: usize) -> bool {
+        self.survivor.is_some_and(|survivor| survivor != node)
+    }
+
+    pub(super) fn plan_quorum_loss(&mut self) {
+        let (node, delay) = (self.random.below(self.options.databases), self.random.within(0, 8000 * MS));
+        self.after(delay, move |world| {
+            if !world.nodes[node].record.has_data {
+                return;
+            }
+            let others: Vec<usize> = (0..world.nodes.len()).filter(|other| *other != node).collect();
+            let reachable = |other: &&usize| world.nodes[**other].agent.is_some() && world.network.connects(node, **other);
+            // The operator asks too early, and stops the others only when the request is refused. Stopping unreachable ones is their duty.
+            let reachable: Vec<usize> = others.iter().filter(reachable).copied().collect();
+            let is_refused = quorum_loss::check_unreachable(reachable.iter().copied().map(id_of)).is_err()
+                && !world.is_off(Control::ReachableMembersIgnored);
+            for other in others {
+                world.crash_agent(other);
+                if is_refused || !reachable.contains(&other) {
+                    world.crash_supervisor(other);
+                }
+            }
+            world.continue_alone(node);
+        });
+    }
+
+    fn continue_alone(&mut self, node: usize) {
+        if self.nodes[node].server.process.as_ref().is_some_and(|process| process.writable.is_some()) {
+            self.stop_process(node);
+        }
+        self.crash_agent(node);
+        self.survivor = Some(node);
+        // Its log ends where it has stopped applying, but not before the first promotion.
+        let first = self.raft.states.iter().position(|state| state.primary.is_some()).unwrap_or(0);
+        self.raft.states.truncate(self.nodes[node].applied.max(first) + 1);
+        self.raft.undecided.clear();
+        self.raft.term += 1;
+        let mut state = (**self.raft.newest()).clone();
+        state.apply(Command::GoOnAlone { member: id_of(node) });
+        if self.is_off(Control::EpochsNotSkipped) {
+            state.epoch.0 -= LEFT_OUT;
+            state.primary.iter_mut().for_each(|primary| primary.epoch = state.epoch);
+        }
+        self.checks.epochs.continued_from(state.epoch);
+        self.raft.states.push(Arc::new(state));
+        // The operator accepts the loss of the writes that are not on this member's disk, and of no others.
+        let (data, acked) = (&self.nodes[node].server.data, self.checks.acked.replace(Default::default()));
+        self.checks
+            .acked
+            .replace(data.history[..data.synced].iter().map(|write| write.id).filter(|id| acked.contains(id)).collect());
+        self.coverage.note("quorums lost");
+        self.log(node, "raft", || "continues alone".to_owned());
+        self.start_agent(node);
+        self.force_promotion(node);
+    }
+
+    /// `regentctl failover --allow-data-loss`, until the survivor serves.
+    fn force_promotion(&mut self, node: usize) {
+        let state = Arc::clone(self.raft.newest());
+        let is_primary = state.primary.as_ref().is_some_and(|primary| primary.member == id_of(node));
+        if is_primary && state.phase_of(state.epoch) == Some(&Phase::Serving) {
+            return;
+        }
+        if !is_primary && state.switchover.is_none() {
+            let command =
+                Command::RequestSwitchover { epoch: state.epoch, to: None, allow_data_loss: true, reason: String::new() };
+            self.raft_propose(node, self.raft.term, command, None);
+        }
+        self.after(100 * MS, move |world| world.force_promotion(node));
+    }
+}
