@@ -1,46 +1,17 @@
 //! `regent`: the agent beside a database server, and the supervisor that owns the server.
 
-mod adopt;
-mod api_certificates;
-mod archive;
-mod at_home;
-mod backend;
-mod boot;
-mod carry;
-mod clock;
-mod conditions;
-mod config;
-mod exchange;
-mod folder;
-mod install;
-mod kubernetes;
-mod logs;
-mod malformed;
-mod marks;
-mod metrics;
-mod move_in;
-mod newcomer;
-mod old_data;
-mod ports;
-mod private;
-mod random;
-mod record_file;
-mod reserve;
-mod restore;
-mod runtime;
-mod source;
-mod supervisor_door;
-mod supervisor_link;
-mod unread;
-mod upgrade;
-
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use regent_dataops::migrate::{adopt, online};
+use regent_dataops::{archiver, backup, restore, upgrade};
+use regent_node::config::ignored_files;
+use regent_node::logs::LogFormat;
+use regent_node::pod::{existing_data, install, old_binaries, state_dir};
+use regent_node::server::temporary;
+use regent_node::{config, logs, pod, setup};
 use regent_supervisor::{Namespace, Options};
-
-use logs::LogFormat;
 
 /// Failover for MySQL, MariaDB and PostgreSQL, decided by agents beside the servers.
 #[derive(Parser)]
@@ -61,7 +32,7 @@ enum Command {
     /// Run the supervisor: `regent supervise --socket S --data-dir D --run-dir R -- mysqld`.
     Supervise(SuperviseArgs),
     /// Store the log of this member's server while it is primary, and make backups at their hour; `regent run` starts it.
-    Archive(archive::Args),
+    Archive(archiver::Args),
     /// Make the certificates of a cluster's agents; adds members to a CA that exists.
     Certs(CertsArgs),
     /// Check a settings file, and change nothing.
@@ -71,16 +42,16 @@ enum Command {
         config: PathBuf,
     },
     /// Make a backup of this member's database now.
-    Backup(restore::BackupArgs),
+    Backup(backup::Args),
     /// Found a cluster upon a backup, as it was at any instant.
     Restore(restore::Args),
     /// What runs in a pod upon a copy of a data volume that a snapshot has given; Regent's controllers write the command.
     #[command(hide = true)]
-    Volume(restore::VolumeArgs),
+    Volume(restore::snapshot::Args),
     /// Found a cluster upon the data of a server that runs already: same data, accounts and settings, and a way back.
     Adopt(adopt::AdoptArgs),
     /// Look at the server outside that `move_in` names: all that keeps members from receiving from it, and what does not come along.
-    MoveIn(move_in::Args),
+    MoveIn(online::Args),
     /// Bring PostgreSQL's data to another major version: first on a copy, which says what cannot work and how long it takes.
     Upgrade(upgrade::Args),
     /// Print which versions of the database servers Regent works with, as a table in Markdown.
@@ -193,46 +164,46 @@ fn main() -> ExitCode {
     let result = match Cli::parse().command {
         Command::Agent(args) if args.kubernetes && !args.kept => {
             logs::start(args.log_format);
-            match kubernetes::keep("--kept") {
+            match pod::keep("--kept") {
                 Ok(code) => return code,
                 Err(error) => Err(error),
             }
         }
         Command::Agent(args) => agent(&args),
         Command::Run(args) => run_both(&args),
-        Command::Supervise(args) => match private::bind(args.bound_to) {
+        Command::Supervise(args) => match temporary::bind(args.bound_to) {
             Ok(()) => return regent_supervisor::run(supervise(args)),
             Err(error) => Err(error),
         },
-        Command::Archive(args) => archive::run(&args),
+        Command::Archive(args) => archiver::run(&args),
         Command::Certs(args) => certs(&args),
         Command::Check { config } => check(&config),
-        Command::Backup(args) => restore::run_backup(&args),
-        Command::Restore(args) => restore::run(&args),
-        Command::Volume(args) => restore::run_volume(&args),
+        Command::Backup(args) => backup::run(&args),
+        Command::Restore(args) => regent_dataops::run_restore(&args),
+        Command::Volume(args) => restore::snapshot::run(&args),
         Command::Adopt(args) => adopt::run(&args),
-        Command::MoveIn(args) => move_in::run(&args),
+        Command::MoveIn(args) => online::run(&args),
         Command::Upgrade(args) => upgrade::run(&args),
         Command::Versions => {
             print!("{}", regent_core::versions::markdown());
             Ok(())
         }
-        Command::Restart => kubernetes::restart(),
+        Command::Restart => pod::restart(),
         Command::Install { volume, make, handover, target } => volume
-            .map_or(Ok(()), |volume| old_data::refuse(&volume))
+            .map_or(Ok(()), |volume| existing_data::refuse(&volume))
             .and_then(|()| make.map_or(Ok(()), |path| install::make_folder(&path, handover)))
             .and_then(|()| install::install(&target))
             .map(|place| println!("installed {}", place.display())),
         Command::Carry { program, target } => {
-            carry::carry(&program, &target).map(|version| println!("PostgreSQL {version} is in {}", target.display()))
+            old_binaries::carry(&program, &target).map(|version| println!("PostgreSQL {version} is in {}", target.display()))
         }
         Command::Folder { share: true, path, .. } => {
-            folder::clear(&path);
-            folder::share(&path).map_err(anyhow::Error::from)
+            state_dir::clear(&path);
+            state_dir::share(&path).map_err(anyhow::Error::from)
         }
-        Command::Folder { share: false, or_group, early, path } => folder::take(&path, "database", or_group).and_then(|()| {
-            folder::clear(&path);
-            if early { Ok(()) } else { folder::close(&path).map_err(anyhow::Error::from) }
+        Command::Folder { share: false, or_group, early, path } => state_dir::take(&path, "database", or_group).and_then(|()| {
+            state_dir::clear(&path);
+            if early { Ok(()) } else { state_dir::close(&path).map_err(anyhow::Error::from) }
         }),
     };
     match result {
@@ -256,9 +227,9 @@ fn agent(args: &AgentArgs) -> anyhow::Result<()> {
     runtime.block_on(async {
         let (config, in_pod) = match config {
             Some(config) => (config, None),
-            None => kubernetes::start().await.map(|(config, in_pod)| (config, Some(in_pod)))?,
+            None => pod::start().await.map(|(config, in_pod)| (config, Some(in_pod)))?,
         };
-        Box::pin(runtime::run(config, logs, in_pod, traffic.handle())).await
+        Box::pin(regent_runtime::run(config, logs, in_pod, traffic.handle())).await
     })
 }
 
@@ -291,12 +262,12 @@ fn run_both(args: &AgentArgs) -> anyhow::Result<()> {
         command.arg("--").args(&supervisor.command);
         child = Some(command.spawn()?);
     }
-    let backups = config.backup.as_ref().filter(|_| config.database.is_some()).map(|_| archive::Beside::start(path));
+    let backups = config.backup.as_ref().filter(|_| config.database.is_some()).map(|_| archiver::ArchiverProcess::start(path));
     let result = agent(args);
     drop(backups);
     if let Some(mut child) = child {
         // The server is stopped by now, or its lease ends: the supervisor may go.
-        archive::terminate(&child);
+        archiver::terminate(&child);
         child.wait()?;
     }
     result
@@ -323,7 +294,7 @@ fn certs(args: &CertsArgs) -> anyhow::Result<()> {
 
 fn check(path: &std::path::Path) -> anyhow::Result<()> {
     let config = config::Config::load(path)?;
-    runtime::check(&config)?;
+    setup::check(&config)?;
     for (name, value) in config.database.iter().flat_map(|database| &database.server_settings) {
         regent_core::server_settings::check_run(config.engine, name, value)?;
     }
@@ -347,7 +318,7 @@ fn check(path: &std::path::Path) -> anyhow::Result<()> {
     if !overruled.is_empty() {
         println!("Regent's own, whatever the adopted server had: {}", overruled.join(", "));
     }
-    if let Some(said) = unread::settings(&config) {
+    if let Some(said) = ignored_files::settings(&config) {
         println!("{said}");
     }
     Ok(())

@@ -9,7 +9,7 @@
 mod clients;
 mod files;
 mod logs;
-#[path = "../../../agent/src/malformed.rs"]
+#[path = "../../../agent/node/src/config/parse_error.rs"]
 mod malformed;
 mod messages;
 mod positions;

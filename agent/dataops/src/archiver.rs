@@ -1,0 +1,350 @@
+//! `regent archive`: stores the log beside the primary, and makes a backup when it is time, beside the agent and not in it. Whatever
+//! becomes of this process, the lease, the agent and the database know nothing of it.
+//!
+//! ```text
+//!   agent ── who serves, since when, what does it hold? ──► this process ── new bytes of the log, each 5 s ──► store
+//!     ▲                                                      │ at its hour, on a replica: `regent backup`
+//!     └──────────── backup.json: how the backups are ◄───────┘
+//! ```
+
+mod backup_schedule;
+mod base_backups;
+mod drill_schedule;
+mod drills;
+mod inventory;
+mod process;
+mod restores;
+mod retention;
+mod status;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use anyhow::Context as _;
+use base_backups::BaseBackups;
+pub use base_backups::terminate;
+use jiff::{SignedDuration, Timestamp};
+pub use process::ArchiverProcess;
+use regent_archive::{Agent, Founding, Place, Reign, Schedule, Serving, Shipper, Store, founding_id};
+use regent_core::backup::{BackupStatus, Drill};
+use regent_core::message::Role;
+use regent_core::state::Phase;
+use regent_core::view::{ClusterView, MemberView};
+use regent_core::{EngineKind, Epoch};
+use regent_node::config::source::Source;
+use regent_node::config::{Backup, Config};
+use regent_node::logs::LogFormat;
+use regent_node::state::exchange;
+use regent_node::{clock, logs, pod};
+use retention::{Kept, Retention};
+use rustix::fs::{FlockOperation, flock};
+use status::Status;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::task::LocalSet;
+use tokio::time::{Instant, sleep_until};
+
+/// Between two looks at a lock that another process has.
+const LOCKED: Duration = Duration::from_secs(1);
+/// In a pod, between two looks at settings that cannot be used.
+const UNUSABLE: Duration = Duration::from_secs(15);
+
+/// Between two questions of a replica's process to the primary's.
+const ASKS: Duration = Duration::from_secs(10);
+/// An older agent does not tell when it has asked its server, but it has within this.
+const ASKED: SignedDuration = SignedDuration::from_secs(3);
+
+// What `regent archive` is told.
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    source: Source,
+    /// How log lines look. What is logged is said by RUST_LOG.
+    #[arg(long, value_enum, default_value_t = LogFormat::Text, env = "REGENT_LOG_FORMAT")]
+    log_format: LogFormat,
+    /// Ends with the process that has started it.
+    #[arg(long, hide = true)]
+    beside: bool,
+}
+
+struct Archive {
+    config: Config,
+    data: PathBuf,
+    backup: Backup,
+    /// When the store's options were changed last.
+    changed: Vec<Option<SystemTime>>,
+    _alone: std::fs::File,
+    store: Store,
+    agent: Agent,
+    serves: Option<Serves>,
+    /// Whose data the cluster has ([`ClusterView::life`]).
+    life: Option<u64>,
+    source: Source,
+    /// When the primary's process was asked how far it is.
+    followed: Option<Instant>,
+    maker: BaseBackups,
+    status: Status,
+}
+
+/// What is done while this member is primary.
+struct Serves {
+    founding: String,
+    shipper: Shipper,
+    keeper: Retention,
+}
+
+/// The signals that end this process in order.
+struct End {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+/// Why a run is over.
+#[derive(PartialEq, Eq)]
+enum Over {
+    /// Nobody wants it any more.
+    Ended,
+    /// The store's options are others now.
+    Changed,
+}
+
+/// `regent archive`.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let parent = rustix::process::getppid();
+    let orphaned = || args.beside && rustix::process::getppid() != parent;
+    logs::start(args.log_format);
+    regent_consensus::tls::install_provider();
+    // One thread, and a few that read files and compress: memory stays the same.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(8).build()?;
+    LocalSet::new().block_on(&runtime, async {
+        let mut end = End::listen()?;
+        // A container that ends would take the pod's readiness with it; and what is wrong may be mended while this runs.
+        let mut home = args.source.is_pod().then(pod::state_dir);
+        loop {
+            let opened = tokio::select! {
+                opened = Archive::open(&args.source) => opened,
+                () = end.comes() => return Ok(()),
+            };
+            match opened {
+                Ok(archive) => {
+                    home = Some(archive.config.exchange().to_owned());
+                    if archive.run(&mut end, &orphaned).await? == Over::Ended {
+                        return Ok(());
+                    }
+                }
+                Err(error) => {
+                    let Some(home) = &home else { return Err(error) };
+                    status::complain(home, &format!("{error:#}")).await;
+                    tokio::select! {
+                        () = tokio::time::sleep(UNUSABLE) => {}
+                        () = end.comes() => return Ok(()),
+                    }
+                }
+            }
+        }
+    })
+}
+
+/// Of the files with the store's options and keys. A Secret is mounted behind a link, which changes with it.
+fn last_change(backup: &Backup) -> Vec<Option<SystemTime>> {
+    let changed = |path: &PathBuf| {
+        let found = std::fs::metadata(path.join("..data")).or_else(|_| std::fs::metadata(path));
+        found.and_then(|found| found.modified()).ok()
+    };
+    [&backup.options_file, &backup.key_file].into_iter().flatten().map(changed).collect()
+}
+
+/// One process stores the log of a member. It is let go by its end.
+async fn alone(directory: &Path) -> anyhow::Result<std::fs::File> {
+    const REMEDY: &str = "the agent's user and this one need a folder of both: `exchange` in the settings";
+    let path = directory.join("archive.lock");
+    std::fs::create_dir_all(directory).with_context(|| format!("cannot make {}: {REMEDY}", directory.display()))?;
+    let file = std::fs::File::create(&path).with_context(|| format!("cannot write {}: {REMEDY}", path.display()))?;
+    let mut told = false;
+    while flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
+        if !std::mem::replace(&mut told, true) {
+            tracing::warn!(path = %path.display(), "Another `regent archive` of this member runs: waiting for its end");
+        }
+        tokio::time::sleep(LOCKED).await;
+    }
+    Ok(file)
+}
+
+// === impl End ===
+
+impl End {
+    fn listen() -> std::io::Result<Self> {
+        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+    }
+
+    async fn comes(&mut self) {
+        tokio::select! {
+            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => {}
+        }
+    }
+}
+
+// === impl Archive ===
+
+impl Archive {
+    async fn open(source: &Source) -> anyhow::Result<Self> {
+        let config = source.load()?;
+        let missing = || format!("`{source}`: there is no section `backup`: `backup: {{ store: \"s3://bucket/path\" }}`");
+        let backup = config.backup.clone().with_context(missing)?;
+        let data = config.database.as_ref().context("a witness has no log to store")?.data_dir.clone();
+        let log = if config.engine == EngineKind::Postgres { data.join("pg_wal") } else { data.clone() };
+        let changed = last_change(&backup);
+        let store = Store::open(&backup.settings())?;
+        Ok(Self {
+            _alone: alone(config.exchange()).await?,
+            agent: Agent::new(config.listen.host, config.listen.api)?,
+            maker: BaseBackups::new(source, &backup, &config, &store),
+            status: Status::new(config.exchange(), (&data, log), &store),
+            serves: None,
+            life: None,
+            source: source.clone(),
+            followed: None,
+            config,
+            data,
+            backup,
+            changed,
+            store,
+        })
+    }
+
+    async fn run(mut self, end: &mut End, orphaned: impl Fn() -> bool) -> anyhow::Result<Over> {
+        tracing::info!(store = self.store.url(), "The log is stored while this member is primary");
+        let mut over = Over::Ended;
+        let _restores = restores::Serving::start(&self.source, self.config.exchange());
+        while !orphaned() {
+            // A backup or a restore that is being made has read its own.
+            if !self.maker.is_busy() && last_change(&self.backup) != self.changed {
+                tracing::info!("The store's options have changed: they are read again");
+                over = Over::Changed;
+                break;
+            }
+            // A tenth is left for the upload: the interval is what may be lost.
+            let next = Instant::now() + Duration::from_secs(self.backup.interval_s) / 10 * 9;
+            let round = async {
+                let done = self.round().await;
+                self.status.trouble(done.err().map(|error| format!("{error:#}")));
+                self.status.write().await;
+                self.rest(next).await;
+            };
+            tokio::select! {
+                () = round => {}
+                () = end.comes() => break,
+            }
+        }
+        self.maker.end();
+        Ok(over)
+    }
+
+    /// Until the next round. What is found out about the store meanwhile is told at once.
+    async fn rest(&mut self, next: Instant) {
+        loop {
+            let news = async {
+                match &mut self.serves {
+                    Some(serves) => serves.keeper.comes().await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                () = sleep_until(next) => return,
+                news = news => self.status.look(news),
+            }
+            self.status.write().await;
+        }
+    }
+
+    async fn round(&mut self) -> anyhow::Result<()> {
+        let asked = Timestamp::now();
+        let view = self.agent.cluster().await?;
+        if view.cluster_id.is_empty() {
+            return Ok(());
+        }
+        if self.life.replace(view.life).is_some_and(|before| before != view.life) {
+            self.status.begins_anew();
+            self.maker.begins_anew();
+            self.serves = None;
+        }
+        let me = view.named(&self.config.member.name);
+        // Without a lease another server may acknowledge writes by now: nothing can be said of what is complete.
+        if me.is_some_and(|me| view.primary == Some(me.id) && me.role == Role::Primary && !me.writable) {
+            return Ok(());
+        }
+        let serving = me.and_then(|me| serving(&view, me, asked));
+        self.reap_drill(&view).await;
+        self.maker.tend(&view, me.map(|me| me.id), &mut self.status).await;
+        let Some(serving) = serving else {
+            self.status.rests();
+            self.serves = None;
+            self.follow(&view).await;
+            return Ok(());
+        };
+        self.status.serves();
+        let id = founding_id(&view.cluster_id, view.life);
+        if self.serves.as_ref().is_none_or(|serves| serves.founding != id) {
+            self.serves = Some(self.begin(&view.name, id, asked).await?);
+        }
+        let Some(Serves { shipper, keeper, .. }) = &mut self.serves else { return Ok(()) };
+        let shipped = shipper.round(&serving).await?;
+        if shipped.gap {
+            keeper.look_again();
+        }
+        self.status.shipped(&shipped);
+        Ok(())
+    }
+
+    async fn begin(&self, cluster: &str, id: String, now: Timestamp) -> anyhow::Result<Serves> {
+        let place = Place::open(&self.store, cluster, &id);
+        place.found(&Founding { cluster: cluster.to_owned(), id: id.clone(), engine: self.config.engine, at: now }).await?;
+        let kept = Kept {
+            store: self.store.clone(),
+            cluster: cluster.to_owned(),
+            founding: id.clone(),
+            keep: self.backup.keep,
+            schedule: Schedule::read(self.backup.at.as_deref(), &self.config.cluster).ok(),
+        };
+        Ok(Serves { founding: id, shipper: Shipper::new(place, self.data.clone()), keeper: Retention::start(kept) })
+    }
+
+    /// Records a drill that failed before it could do so itself, or was killed.
+    async fn reap_drill(&mut self, view: &ClusterView) {
+        let Some(failed) = self.maker.drills.reap() else { return };
+        let place = Place::open(&self.store, &view.name, &founding_id(&view.cluster_id, view.life));
+        if place.last_drill().await.ok().flatten().is_none_or(|last| last.at_ms < failed.at_ms) {
+            let error = anyhow::anyhow!(failed.error.clone());
+            crate::restore::record_failure(&place, Drill { member: self.config.member.name.clone(), ..failed }, &error).await;
+        }
+    }
+
+    /// A replica keeps of its own log what the store lacks: it may be the next primary.
+    async fn follow(&mut self, view: &ClusterView) {
+        if self.followed.is_some_and(|at| at.elapsed() < ASKS) {
+            return;
+        }
+        self.followed = Some(Instant::now());
+        let primary =
+            view.members.iter().find(|member| Some(member.id) == view.primary && member.name != self.config.member.name);
+        let Some(Ok(agent)) = primary.map(|primary| Agent::at(&primary.api_address)) else { return };
+        if let Ok(told) = agent.backups().await {
+            self.status.follow(told);
+        }
+    }
+}
+
+/// What there is to store: this member serves, and has said what it holds.
+fn serving(view: &ClusterView, me: &MemberView, asked: Timestamp) -> Option<Serving> {
+    let serves =
+        view.primary == Some(me.id) && view.phase == Some(Phase::Serving) && me.role == Role::Primary && me.epoch == view.epoch;
+    let held_at = me.held_ms.and_then(clock::instant);
+    let asked = held_at.unwrap_or_else(|| asked.checked_sub(ASKED).unwrap_or(asked)).min(asked);
+    let name = |id| view.members.iter().find(|member| member.id == id).map(|member| member.name.clone());
+    let appointed: BTreeMap<Epoch, String> =
+        view.history.iter().filter_map(|entry| Some((entry.epoch, name(entry.member)?))).collect();
+    let reign = Reign { generation: view.generation, epoch: view.epoch };
+    serves.then_some(())?;
+    Some(Serving { reign, member: me.name.clone(), held: me.held.clone()?, asked, appointed })
+}

@@ -1,0 +1,160 @@
+//! Bases at their hour, each by a process of its own: `regent backup`. A run that dies or hangs blocks no other.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::{Child, Command};
+use std::thread;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use regent_archive::{Agent, Schedule, Store};
+use regent_core::MemberId;
+use regent_core::backup::{BackupStatus, maker};
+use regent_core::view::ClusterView;
+use regent_node::config::source::Source;
+use regent_node::config::{Backup, Config};
+use regent_node::state::backup_status;
+use tokio::time::Instant;
+
+use super::backup_schedule::Pace;
+use super::drill_schedule::DrillSchedule;
+use super::drills::Drills;
+use super::status::Status;
+use crate::backup::heartbeat::Pulse;
+use crate::backup::report;
+use crate::restore;
+
+/// How often it is looked whether one is due.
+const LOOK: Duration = Duration::from_secs(10);
+/// A backup that has not come further for so long hangs: to read all tables once may take a day.
+const SILENT: Duration = Duration::from_secs(26 * 3600);
+
+/// Makes the bases of this member.
+pub(super) struct BaseBackups {
+    /// Where the settings are, as `regent backup` is told.
+    settings: Vec<OsString>,
+    directory: PathBuf,
+    wanted: PathBuf,
+    schedule: Option<Schedule>,
+    looked: Option<Instant>,
+    /// With the instant at which it was begun.
+    running: Option<(Child, Pulse, Timestamp)>,
+    pace: Pace,
+    pub(super) drills: Drills,
+    /// What runs before this process have left is removed.
+    clears: thread::JoinHandle<()>,
+}
+
+// === impl BaseBackups ===
+
+impl BaseBackups {
+    pub(super) fn new(source: &Source, backup: &Backup, config: &Config, store: &Store) -> Self {
+        let drills = DrillSchedule::of(backup, &config.cluster).filter(|_| store.can_restore());
+        let all = config.clone();
+        Self {
+            clears: thread::spawn(move || crate::scratch::clear_leftovers(&all)),
+            settings: source.words(),
+            directory: config.exchange().to_owned(),
+            wanted: config.exchange().join(backup_status::WANTED),
+            schedule: Schedule::read(backup.at.as_deref(), &config.cluster).ok(),
+            looked: None,
+            running: None,
+            pace: Pace::default(),
+            drills: Drills::new(drills, source.words(), config.exchange().to_owned()),
+        }
+    }
+
+    /// A backup is being made, or a restore is under way; or an earlier one is still being removed.
+    pub(super) fn is_busy(&self) -> bool {
+        !self.clears.is_finished()
+            || self.running.is_some()
+            || self.drills.is_running()
+            || self.wanted.parent().is_some_and(super::restores::is_under_way)
+    }
+
+    /// A restore has replaced the data.
+    pub(super) fn begins_anew(&mut self) {
+        self.pace = Pace::default();
+    }
+
+    /// Starts one when it is due, and takes note of its end.
+    pub(super) async fn tend(&mut self, view: &ClusterView, me: Option<MemberId>, status: &mut Status) {
+        self.end_of_run(status);
+        // What an operator asks for goes first.
+        if self.wanted.exists() || super::restores::is_under_way(&self.directory) {
+            self.drills.cancel();
+        }
+        if self.running.is_some() || self.looked.is_some_and(|at| at.elapsed() < LOOK) {
+            return;
+        }
+        self.looked = Some(Instant::now());
+        // Both would fill the same volume.
+        if self.is_busy() {
+            return;
+        }
+        let asked = self.wanted.exists();
+        let is_mine = me.is_some() && maker(view) == me && !self.pace.rests(Timestamp::now());
+        if !asked {
+            let Some(told) = (if is_mine { told_by_primary(view).await } else { None }) else { return };
+            if !self.pace.is_due(&told, self.schedule.as_ref(), Timestamp::now()) {
+                return self.drills.start_if_due(&told);
+            }
+        }
+        let _taken = std::fs::remove_file(&self.wanted);
+        let _of_a_run_by_hand = report::take_failure(&self.directory);
+        let program = std::env::current_exe().unwrap_or_else(|_| "regent".into());
+        match Command::new(program).arg("backup").args(&self.settings).spawn() {
+            Ok(child) => {
+                tracing::info!(asked, "A backup is made");
+                self.running = Some((child, Pulse::of(&self.directory), Timestamp::now()));
+                self.pace.begun();
+                status.doing("a backup is made here");
+            }
+            Err(error) => status.base_ended(Timestamp::now(), Some(format!("cannot start `regent backup`: {error}"))),
+        }
+    }
+
+    fn end_of_run(&mut self, status: &mut Status) {
+        let Some((child, pulse, begun)) = &mut self.running else { return };
+        let begun = *begun;
+        let failed = match child.try_wait() {
+            Ok(None) if pulse.silence() < SILENT => return,
+            Ok(None) => {
+                terminate(child);
+                return;
+            }
+            Ok(Some(ended)) if ended.success() => None,
+            Ok(Some(ended)) => {
+                let why = report::take_failure(&self.directory).unwrap_or_else(|| ended.to_string());
+                Some(format!("the last backup has failed: {why}"))
+            }
+            Err(error) => Some(error.to_string()),
+        };
+        self.running = None;
+        status.doing("");
+        status.add(report::take(&self.wanted));
+        let counts = self.pace.is_begun();
+        self.pace.ended(failed.is_none(), Timestamp::now());
+        status.base_ended(begun, failed.filter(|_| counts));
+    }
+
+    pub(super) fn end(&mut self) {
+        if let Some((mut child, ..)) = self.running.take() {
+            terminate(&child);
+            let _ended = child.wait();
+        }
+    }
+}
+
+/// What the primary's process knows decides: it looks at the store.
+async fn told_by_primary(view: &ClusterView) -> Option<BackupStatus> {
+    let primary = view.members.iter().find(|member| Some(member.id) == view.primary)?;
+    Agent::at(&primary.api_address).ok()?.backups().await.ok()
+}
+
+/// Asks a child to end.
+pub fn terminate(child: &Child) {
+    if let Some(pid) = rustix::process::Pid::from_raw(i32::try_from(child.id()).unwrap_or(0)) {
+        let _gone = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
+    }
+}

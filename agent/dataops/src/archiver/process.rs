@@ -1,0 +1,75 @@
+//! The archive process as a child of `regent run`: started again when it has ended, ended with the agent.
+
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+const LOOK: Duration = Duration::from_millis(200);
+/// Until it is started again.
+const PAUSE: Duration = Duration::from_secs(5);
+/// For its end, until it is killed.
+const ENDS: Duration = Duration::from_secs(3);
+
+/// Lives as long as this does.
+pub struct ArchiverProcess {
+    stop: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+// === impl ArchiverProcess ===
+
+impl ArchiverProcess {
+    /// `regent archive` for this settings file.
+    pub fn start(config: &Path) -> Self {
+        let (config, stop) = (config.to_owned(), Arc::new(AtomicBool::new(false)));
+        let stopped = Arc::clone(&stop);
+        let thread = thread::spawn(move || {
+            while !stopped.load(Ordering::Relaxed) {
+                match spawn(&config) {
+                    Ok(child) => watch(child, &stopped),
+                    Err(error) => eprintln!("regent: cannot start `regent archive`: {error}"),
+                }
+                let again = Instant::now() + PAUSE;
+                while !stopped.load(Ordering::Relaxed) && Instant::now() < again {
+                    thread::sleep(LOOK);
+                }
+            }
+        });
+        Self { stop, thread: Some(thread) }
+    }
+}
+
+impl Drop for ArchiverProcess {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+        if let Some(thread) = self.thread.take() {
+            let _ended = thread.join();
+        }
+    }
+}
+
+fn spawn(config: &PathBuf) -> std::io::Result<Child> {
+    Command::new(std::env::current_exe()?).arg("archive").arg("--beside").arg("--config").arg(config).spawn()
+}
+
+fn watch(mut child: Child, stopped: &AtomicBool) {
+    let mut until = None;
+    loop {
+        if !matches!(child.try_wait(), Ok(None)) {
+            return;
+        }
+        if stopped.load(Ordering::Relaxed) {
+            let until = *until.get_or_insert_with(|| {
+                super::base_backups::terminate(&child);
+                Instant::now() + ENDS
+            });
+            if Instant::now() > until {
+                let _killed = child.kill();
+            }
+        }
+        thread::sleep(LOOK);
+    }
+}

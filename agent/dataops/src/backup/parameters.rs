@@ -1,0 +1,85 @@
+//! The database parameters that a backup's data depend on. Pure.
+
+use std::collections::BTreeMap;
+
+use anyhow::ensure;
+use regent_core::server_settings::variable_name;
+use regent_node::config::Config;
+
+type Settings = BTreeMap<String, String>;
+
+/// No server opens the data correctly with another value. Each is listed with its default.
+const REQUIRED: [(&str, &str); 4] = [
+    ("aria_block_size", "8192"),
+    ("innodb_data_file_path", "ibdata1:12m:autoextend"),
+    ("innodb_page_size", "16384"),
+    ("lower_case_table_names", "0"),
+];
+/// With another value some tables may not open, or applications may store other values. A manifest is not encrypted, so none is a secret.
+const ADVISED: [&str; 13] = [
+    "character_set_server",
+    "collation_server",
+    "datestyle",
+    "default_time_zone",
+    "early_plugin_load",
+    "file_key_management_filename",
+    "innodb_ft_min_token_size",
+    "plugin_load",
+    "plugin_load_add",
+    "search_path",
+    "shared_preload_libraries",
+    "sql_mode",
+    "timezone",
+];
+
+/// What a base backup records of a member's `server_settings`.
+pub(crate) fn recorded(config: &Config) -> Settings {
+    let given = config.database.iter().flat_map(|database| &database.server_settings);
+    let plain = given.map(|(name, value)| (variable_name(name), value.trim().to_owned()));
+    plain.filter(|(name, _)| ADVISED.contains(&name.as_str()) || REQUIRED.iter().any(|(required, _)| required == name)).collect()
+}
+
+/// Compares a backup's settings with those of the member that restores it. Returns warnings.
+///
+/// # Errors
+/// A required setting differs. All of them are named.
+pub(crate) fn compare(backup: &Settings, here: &Settings) -> anyhow::Result<Vec<String>> {
+    let differing = REQUIRED.iter().filter_map(|(name, default)| {
+        let [needed, given] = [backup, here].map(|settings| settings.get(*name).map_or(*default, String::as_str));
+        (canonical(needed) != canonical(given)).then(|| format!("{name}: {needed:?}"))
+    });
+    let differing = differing.collect::<Vec<_>>().join(", ");
+    ensure!(differing.is_empty(), "the backup needs these in `database.server_settings` of all members: {differing}");
+    let advised = backup.iter().filter(|(name, value)| ADVISED.contains(&name.as_str()) && here.get(*name) != Some(value));
+    Ok(advised
+        .map(|(name, value)| format!("the backup was made with {name}: {value:?}, which `database.server_settings` lacks"))
+        .collect())
+}
+
+fn canonical(value: &str) -> String {
+    let value = value.to_ascii_lowercase();
+    // How far the system tablespace may grow does not matter.
+    let value = value.split(":max:").next().unwrap_or_default();
+    value
+        .strip_suffix('k')
+        .and_then(|kib| kib.parse::<u32>().ok())
+        .map_or_else(|| value.to_owned(), |kib| (u64::from(kib) << 10).to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(all: &[(&str, &str)]) -> Settings {
+        all.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    }
+
+    #[test]
+    fn a_required_setting_must_be_equal_in_both_directions_and_in_any_spelling() {
+        let lower = of(&[("lower_case_table_names", "1")]);
+        assert!(compare(&lower, &of(&[])).is_err_and(|error| error.to_string().ends_with("lower_case_table_names: \"1\"")));
+        assert!(compare(&of(&[]), &lower).is_err_and(|error| error.to_string().ends_with("lower_case_table_names: \"0\"")));
+        let warnings = compare(&of(&[("sql_mode", "ANSI")]), &of(&[("innodb_page_size", "16K")])).expect("the default size");
+        assert!(matches!(&warnings[..], [only] if only.contains("sql_mode")), "{warnings:?}");
+    }
+}

@@ -1,0 +1,58 @@
+//! What the process of a backup has asked of the store, and why it has failed, on their way to the archive process that tells people.
+//! Nothing waits for them.
+
+use std::path::Path;
+
+use regent_archive::Store;
+use regent_core::backup::Requests;
+use regent_sys::file::write_shared;
+
+const FILE: &str = "backup-requests.json";
+const FAILURE: &str = "backup-failure";
+/// So many characters of a failure are told; the log has all.
+const TOLD: usize = 400;
+
+/// Leaves them in the folder of both processes ([`regent_node::state::exchange`]).
+pub(crate) fn leave(directory: &Path, store: &Store) {
+    let left = serde_json::to_vec(&store.requests()).map_err(std::io::Error::from);
+    if let Err(error) = left.and_then(|left| write_shared(&directory.join(FILE), &left)) {
+        tracing::debug!(%error, "The requests of this backup are not counted");
+    }
+}
+
+/// Takes them, once. `beside`: a file of that directory.
+pub(crate) fn take(beside: &Path) -> Requests {
+    let path = beside.with_file_name(FILE);
+    let left = std::fs::read(&path).ok().and_then(|left| serde_json::from_slice(&left).ok());
+    let _taken = std::fs::remove_file(path);
+    left.unwrap_or_default()
+}
+
+/// Leaves why a backup has failed, in the same folder.
+pub(crate) fn leave_failure(directory: &Path, error: &anyhow::Error) {
+    let line = format!("{error:#}").split_whitespace().collect::<Vec<_>>().join(" ");
+    let told: String = line.chars().take(TOLD).collect();
+    if let Err(error) = write_shared(&directory.join(FAILURE), told.as_bytes()) {
+        tracing::debug!(%error, "Why this backup has failed is in its log alone");
+    }
+}
+
+/// Takes that, once.
+pub(crate) fn take_failure(directory: &Path) -> Option<String> {
+    let path = directory.join(FAILURE);
+    let left = std::fs::read_to_string(&path).ok();
+    let _taken = std::fs::remove_file(path);
+    left
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn why_a_backup_has_failed_is_told_once_and_in_one_line() {
+        let dir = tempfile::tempdir().expect("a directory");
+        leave_failure(dir.path(), &anyhow::anyhow!("12 MiB\nare free").context("no room"));
+        assert_eq!([(); 2].map(|()| take_failure(dir.path())), [Some("no room: 12 MiB are free".to_owned()), None]);
+    }
+}

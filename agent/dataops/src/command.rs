@@ -1,0 +1,46 @@
+//! What the backup, restore and upgrade commands share.
+
+use std::path::PathBuf;
+
+use anyhow::bail;
+use regent_archive::StoreSettings;
+use regent_node::config::Config;
+use regent_node::logs;
+use regent_node::logs::LogFormat;
+
+#[derive(clap::Args)]
+pub(crate) struct StoreArgs {
+    /// Where the backups are, if not where the settings say: s3://…, gs://…, az://…, file://…
+    #[arg(long = "store", value_name = "URL")]
+    url: Option<String>,
+    /// Options of that store, `name = value` on each line.
+    #[arg(long = "store-options", value_name = "FILE", requires = "url")]
+    options: Option<PathBuf>,
+    /// The key by which backups are encrypted.
+    #[arg(long, value_name = "FILE", requires = "url")]
+    key: Option<PathBuf>,
+}
+
+impl StoreArgs {
+    pub(crate) fn settings(&self, config: &Config) -> anyhow::Result<StoreSettings> {
+        match (&self.url, &config.backup) {
+            (Some(url), _) => {
+                Ok(StoreSettings { store: url.clone(), options_file: self.options.clone(), key_file: self.key.clone() })
+            }
+            (None, Some(backup)) => Ok(backup.settings()),
+            (None, None) => bail!("say where the backups are: --store URL, or a section `backup` in the settings file"),
+        }
+    }
+}
+
+/// Runs an interactive command.
+pub(crate) fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let control = logs::start(LogFormat::Text);
+    if std::env::var_os("RUST_LOG").is_none() {
+        // How it goes is told in its own words; the log is for whoever asks for it.
+        control("error").map_err(anyhow::Error::msg)?;
+    }
+    regent_consensus::tls::install_provider();
+    // One thread: the private server is bound to the one that starts it.
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
+}

@@ -1,0 +1,32 @@
+//! Backup, restore, major upgrade and migration. They run in processes of their own, never in the agent.
+
+#![allow(missing_docs, reason = "internal to the `regent` binary")]
+
+pub mod archiver;
+pub mod backup;
+mod command;
+mod free_space;
+pub mod migrate;
+mod postgres_binaries;
+mod progress;
+pub mod restore;
+mod scratch;
+mod server_version;
+pub mod upgrade;
+
+use regent_core::MemberId;
+
+/// `regent restore`. The archiver also runs the steps of an online upgrade through its hidden flags.
+pub fn run_restore(args: &restore::Args) -> anyhow::Result<()> {
+    regent_node::server::temporary::bind(args.bound_to)?;
+    match args.wish.upgrade {
+        Some(step) => command::block_on(async { Box::pin(upgrade::running(&args.source.load()?, step, args.dry_run)).await }),
+        None if args.beside && args.wish.forget => command::block_on(async {
+            let config = args.source.load()?;
+            let me = config.written_id().unwrap_or(MemberId(1));
+            restore::forget(&config, me).await?;
+            upgrade::forget(&config, me).await
+        }),
+        None => restore::run(args),
+    }
+}

@@ -1,0 +1,4 @@
+//! Migration of an existing server into a cluster.
+
+pub mod adopt;
+pub mod online;

@@ -1,0 +1,192 @@
+//! How far an adoption has come, and the way back: `adoption.json` in the agent's directory.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::{fmt, fs, io};
+
+use anyhow::Context;
+use regent_core::EngineKind;
+use regent_engine::Heritage;
+use regent_node::config::Config;
+use regent_sys::file::write_private;
+use serde::{Deserialize, Serialize};
+
+use super::rules::Doors;
+
+const FILE: &str = "adoption.json";
+
+/// PostgreSQL's, which Regent writes anew at every start.
+const WRITTEN_ANEW: [&str; 4] = ["pg_hba.conf", "pg_ident.conf", "postgresql.auto.conf", "postgresql.conf"];
+
+/// What has been done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Step {
+    /// Everything was found out; the old server may run.
+    Begun,
+    /// The old server is stopped, in order.
+    Stopped,
+    /// The data are in their new place, as they were.
+    Moved,
+    /// Regent's accounts are being made in them.
+    Claiming,
+    /// The cluster can start.
+    Adopted,
+}
+
+/// One adoption.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Journal {
+    pub(super) step: Step,
+    pub(super) cluster: String,
+    pub(super) from: PathBuf,
+    pub(super) to: PathBuf,
+    /// The old server's unit, which was disabled.
+    pub(super) unit: Option<String>,
+    pub(super) old: Heritage,
+    /// People's own rules for clients, as they are written for all members.
+    #[serde(default)]
+    pub(super) doors: Doors,
+    /// Files of the data directory that Regent overwrites, as they were.
+    pub(super) kept: BTreeMap<String, Option<Kept>>,
+}
+
+/// What a file held. People's comments may be in another character set than the server's.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum Kept {
+    Text(String),
+    Bytes(Vec<u8>),
+}
+
+// === impl Journal ===
+
+impl Journal {
+    pub(super) fn new(config: &Config, from: PathBuf, to: PathBuf, old: Heritage, unit: Option<String>) -> Self {
+        Self {
+            step: Step::Begun,
+            cluster: config.cluster.clone(),
+            from,
+            to,
+            unit,
+            old,
+            doors: Doors::default(),
+            kept: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn read(directory: &Path) -> anyhow::Result<Option<Self>> {
+        let path = directory.join(FILE);
+        match fs::read(&path) {
+            Ok(text) => Ok(Some(serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))?)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+        }
+    }
+
+    pub(super) fn write(&self, directory: &Path) -> anyhow::Result<()> {
+        fs::create_dir_all(directory).with_context(|| format!("cannot make {}", directory.display()))?;
+        let path = directory.join(FILE);
+        write_private(&path, &serde_json::to_vec_pretty(self)?).with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    /// Whether it was written so long ago that what it says of a server that runs may not hold any more.
+    pub(super) fn is_stale(directory: &Path) -> bool {
+        let written = fs::metadata(directory.join(FILE)).and_then(|file| file.modified());
+        written.ok().and_then(|written| written.elapsed().ok()).is_none_or(|age| age.as_secs() > 60)
+    }
+
+    /// Whether the old server runs on data that Regent has not touched yet.
+    pub(super) fn runs_again(&self) -> bool {
+        let is_unmoved = self.from == self.to || fs::read_dir(&self.to).map_or(true, |mut entries| entries.next().is_none());
+        self.step < Step::Claiming && is_unmoved && super::old_server::find(&self.from).is_some()
+    }
+
+    /// Notes a step; durable when this returns.
+    pub(super) fn reach(&mut self, step: Step, directory: &Path) -> anyhow::Result<()> {
+        self.step = step;
+        self.write(directory)
+    }
+
+    /// Remembers what Regent overwrites.
+    pub(super) fn keep_files(&mut self, engine: EngineKind) -> anyhow::Result<()> {
+        if engine != EngineKind::Postgres {
+            return Ok(());
+        }
+        for name in WRITTEN_ANEW {
+            let path = self.from.join(name);
+            let text = match fs::read(&path) {
+                Ok(bytes) => Some(Kept::from(bytes)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+                Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
+            };
+            self.kept.insert(name.to_owned(), text);
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove(directory: &Path) -> anyhow::Result<()> {
+        let path = directory.join(FILE);
+        fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))
+    }
+}
+
+// === impl Kept ===
+
+impl From<Vec<u8>> for Kept {
+    fn from(bytes: Vec<u8>) -> Self {
+        String::from_utf8(bytes).map_or_else(|error| Self::Bytes(error.into_bytes()), Self::Text)
+    }
+}
+
+impl AsRef<[u8]> for Kept {
+    fn as_ref(&self) -> &[u8] {
+        match self {
+            Self::Text(text) => text.as_bytes(),
+            Self::Bytes(bytes) => bytes,
+        }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Begun => "the old server may still run",
+            Self::Stopped => "the old server is stopped",
+            Self::Moved => "the data are in their new place",
+            Self::Claiming => "Regent's accounts are being made",
+            Self::Adopted => "it is complete",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_regent_overwrites_is_in_the_journal_before() {
+        let (old, agent) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        fs::write(old.path().join("pg_hba.conf"), "local all all peer\n").unwrap();
+        let latin1 = b"# gepr\xfcft\nport = 5432\n";
+        fs::write(old.path().join("postgresql.conf"), latin1).unwrap();
+        let mut journal = Journal {
+            step: Step::Begun,
+            cluster: "c".to_owned(),
+            from: old.path().to_owned(),
+            to: "/d/data".into(),
+            unit: None,
+            old: Heritage::default(),
+            doors: Doors::default(),
+            kept: BTreeMap::new(),
+        };
+        journal.keep_files(EngineKind::Postgres).unwrap();
+        journal.reach(Step::Stopped, agent.path()).unwrap();
+        let read = Journal::read(agent.path()).unwrap().unwrap();
+        assert_eq!(read.step, Step::Stopped);
+        assert_eq!(read.kept["pg_hba.conf"], Some(Kept::Text("local all all peer\n".to_owned())));
+        assert_eq!(read.kept["postgresql.conf"], Some(Kept::Bytes(latin1.to_vec())));
+        assert_eq!(read.kept["pg_ident.conf"], None);
+        assert!(Journal::read(old.path()).unwrap().is_none());
+    }
+}

@@ -1,0 +1,67 @@
+//! Settings files that are mounted into a pod count when its server is adopted, and never again. Whoever edits them later is told so.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+
+use regent_core::EngineKind;
+use regent_node::config::Config;
+use regent_sys::file::write_private;
+
+use super::restart_source::command_of;
+
+/// What they said when they were looked at last. Not in the agent's directory, which may be closed to the server's user by then.
+const FILE: &str = "mounted-settings";
+
+/// What they say since the last look, and did not say then; nothing at the first look. Nothing depends on it.
+pub(super) fn news(config: &Config) -> Vec<String> {
+    let Some(now) = said(config) else { return Vec::new() };
+    let path = config.exchange().join(FILE);
+    let before = fs::read_to_string(&path).ok();
+    if before.as_ref() != Some(&now)
+        && let Err(error) = fs::create_dir_all(config.exchange()).and_then(|()| write_private(&path, now.as_bytes()))
+    {
+        println!("What mounted settings files say cannot be noted in {}: {error}", path.display());
+    }
+    before.map_or_else(Vec::new, |before| added(&before, &now))
+}
+
+/// As the server would read them; `None` where it does not tell (PostgreSQL).
+pub(super) fn said(config: &Config) -> Option<String> {
+    let words = command_of(config).ok().filter(|_| config.engine != EngineKind::Postgres)?;
+    let (program, first) = words.split_first()?;
+    // Behind these it must be the first.
+    let files = first.iter().take_while(|word| word.starts_with("--defaults"));
+    let output = Command::new(program).args(files).arg("--print-defaults").output().ok()?;
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    output.status.success().then(|| text.lines().skip(1).collect::<Vec<_>>().join(" "))
+}
+
+fn added(before: &str, now: &str) -> Vec<String> {
+    let options = |text: &str| -> BTreeSet<String> {
+        let words = text.trim().split(" --").map(|word| word.trim().trim_start_matches("--").to_owned());
+        words.filter(|word| !word.is_empty()).collect()
+    };
+    options(now).difference(&options(before)).map(|option| shown(option)).collect()
+}
+
+/// Whoever may read Events may not know all passwords.
+fn shown(option: &str) -> String {
+    match option.split_once('=') {
+        Some((name, _)) if name.contains("password") || name.contains("auth") => format!("{name}=…"),
+        _ => option.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_is_new_is_told() {
+        let before = "--sql-mode=ANSI --max_connections=77 --init-connect=SET a = 1 ";
+        assert_eq!(added(before, before), Vec::<String>::new());
+        assert_eq!(added(before, "--max_connections=99 --init-connect=SET a = 1"), ["max_connections=99"]);
+        assert_eq!(added("", "--report-password=x"), ["report-password=…"]);
+    }
+}

@@ -1,0 +1,269 @@
+//! The same in a pod, before its agent starts. The old pod has ended, so its server is started once more, as that pod had it, where no
+//! client reaches it.
+//!
+//! ```text
+//!   a database on the volume, no member yet ─► old server, alone ─► examined ─► stopped ─► record claimed ─► as on any machine
+//!                                                                     └─ refused: nothing is changed, and the pod waits for a person
+//! ```
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use anyhow::{Context as _, bail, ensure};
+use regent_core::MemberId;
+use regent_engine::Holdings;
+use regent_kube::Happening;
+use regent_node::config::Config;
+use regent_node::logs::LogFormat;
+use regent_node::pod::existing_data;
+use regent_node::{disk_reserve, logs, pod};
+
+use super::journal::{Journal, Step};
+use super::restart_source::OnceMore;
+use super::{AdoptArgs, data_dir, examine, go_on, in_runtime, mounted, old_server, replica, undo};
+
+/// Stands in the old place while the data are elsewhere: an image begins with an empty database where there is nothing.
+const SIGN: &str = "adopted-by-regent.txt";
+const WORDS: &str = "Regent has adopted the database that was here: it is in the folder regent/data of this volume.\n\
+    To bring it back, set the annotation regent.dev/existing-data: return on the StatefulSet's pod template.\n";
+
+pub(super) fn run(args: &AdoptArgs) -> anyhow::Result<()> {
+    let _control = logs::start(LogFormat::Text);
+    regent_consensus::tls::install_provider();
+    let done = if args.undo { give_back(args) } else { adopt(args).and_then(|()| pod::hand_over()) };
+    if let Err(error) = &done {
+        let (reason, action) = if args.undo { ("ReturnFailed", "Return") } else { ("AdoptionFailed", "Adopt") };
+        let happening = Happening::warning(reason, action, format!("{error:#}"));
+        in_runtime(async {
+            pod::tell_people(happening).await;
+            Ok(())
+        })?;
+    }
+    done
+}
+
+fn adopt(args: &AdoptArgs) -> anyhow::Result<()> {
+    if pod::is_member()? {
+        println!("This member belongs to its cluster: there is nothing to adopt.");
+        tell_news(args);
+        return Ok(());
+    }
+    let config = args.source.load_alone()?;
+    // They count now; later edits do not.
+    mounted::news(&config);
+    let me = config.written_id().unwrap_or(MemberId(1));
+    let journal = match Journal::read(&config.directory)? {
+        Some(journal) => {
+            stop_in_order(&config, &journal)?;
+            journal
+        }
+        None => match begin(args, &config)? {
+            Some(journal) => journal,
+            // Without the adopted server's settings a copy of its data might not even start.
+            None => return in_runtime(pod::await_inherited()),
+        },
+    };
+    // Before anything is moved: from here on nobody takes the label away without a way back.
+    ensure!(in_runtime(pod::claims())?, "the cluster was founded before, by another pod");
+    let held = journal.old.held.clone();
+    if journal.step != Step::Adopted {
+        in_runtime(go_on(args, config, me, journal))?;
+    }
+    in_runtime(pod::share_inherited(&held))?;
+    println!("The database is adopted: the agent of this pod founds the cluster upon it.");
+    Ok(())
+}
+
+/// One pod for all. Whatever goes wrong here keeps no member from starting.
+fn tell_news(args: &AdoptArgs) {
+    let (Ok(true), Ok(config)) = (pod::is_first_pod(), args.source.load_alone()) else { return };
+    let news = mounted::news(&config);
+    if news.is_empty() {
+        return;
+    }
+    let words = format!(
+        "settings files that are mounted into the pod counted when its server was adopted, and do not any more; they say {} since: put that \
+         into the annotation regent.dev/server-settings",
+        news.join(", ")
+    );
+    println!("{words}");
+    let happening = Happening::warning("SettingsFilesChanged", "Adopt", words);
+    let _told = in_runtime(async {
+        pod::tell_people(happening).await;
+        Ok(())
+    });
+}
+
+/// Looks for a database, and examines it. `None`: there is none, and none is expected.
+fn begin(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
+    let database = config.database.as_ref().context("a witness has no database")?;
+    // `<mount>/regent/data`
+    let volume = database.data_dir.ancestors().nth(2).context("the data directory is no folder of a volume")?;
+    if replica::is_begun(volume) {
+        println!("The old replica's data are in {}.", replica::put_aside(volume)?.display());
+    }
+    let is_first = pod::is_first_pod()?;
+    let founds = is_first && !in_runtime(pod::is_founded())?;
+    let Some(data) = existing_data::place(volume) else {
+        ensure!(
+            !founds || database.data_dir.exists(),
+            "there is no database on this volume to adopt: correct regent.dev/data-dir, or take regent.dev/existing-data away for a new one"
+        );
+        println!("There is no other database on this volume: this member copies the cluster's.");
+        return Ok(None);
+    };
+    // After a way back this may be all that there is.
+    ensure!(
+        founds || !is_first,
+        "{} holds a database, and the cluster {1} was founded before: to adopt it once more delete ConfigMap {1}-regent, Service {1}-primary and \
+         its EndpointSlices, then this pod",
+        data.display(),
+        config.cluster
+    );
+    if !founds {
+        set_aside(config, &data)?;
+        return Ok(None);
+    }
+    println!("A database is in {}: its server is started once more, to be asked.", data.display());
+    let mut old = OnceMore::start(config, &data)?;
+    let (login, password_file) = old.login(config, &data)?;
+    let asked = AdoptArgs {
+        source: args.source.clone(),
+        from: Some(data),
+        dry_run: false,
+        undo: false,
+        set_aside: false,
+        only_primary: false,
+        stop_unit: None,
+        stop: true,
+        login: Some(login),
+        password_file,
+        json: false,
+    };
+    examine(&asked, config, database)
+}
+
+/// A server that replicated with the adopted one has nothing that the cluster lacks, or a person decides.
+fn set_aside(config: &Config, data: &Path) -> anyhow::Result<()> {
+    const REMEDY: &str = "once nothing in it is wanted, delete this pod and its volume claim, and it copies";
+    // Whoever adopts tells both in one.
+    in_runtime(pod::await_inherited())?;
+    let adopted = in_runtime(pod::adopted_held())?;
+    println!("A database is in {}: its server is started once more, to be asked what it holds.", data.display());
+    let mut old = OnceMore::start(config, data)?;
+    let (login, password) = old.login(config, data)?;
+    let server = old_server::find(data).context("the old server has ended")?;
+    let held = server.ask(config.engine, Some(&login), password.as_deref())?.heritage.held;
+    drop(old);
+    let told = |held: &Holdings| held.position.as_ref().map_or_else(|| "what it does not tell".to_owned(), ToString::to_string);
+    ensure!(
+        adopted.contains(&held) == Some(true),
+        "{} holds a database that may have what the cluster lacks: it holds {}, the adopted one held {}; {REMEDY}",
+        data.display(),
+        told(&held),
+        told(&adopted)
+    );
+    let (used, free) = (regent_supervisor::used_bytes(data)?, disk_reserve::free(data)?);
+    ensure!(
+        free > used + used / 5,
+        "{} holds an old replica, and there is no room for a copy beside it: {REMEDY}",
+        data.display()
+    );
+    let aside = replica::put_aside(data)?;
+    println!(
+        "It held nothing that the adopted one did not. Its data are in {}; remove them once the cluster is whole.",
+        aside.display()
+    );
+    Ok(())
+}
+
+/// An adoption that was interrupted right at its beginning may have left a server that was killed.
+fn stop_in_order(config: &Config, journal: &Journal) -> anyhow::Result<()> {
+    if journal.step == Step::Begun && data_dir::not_clean(&journal.from, config.engine, &journal.old.log_index).is_some() {
+        OnceMore::start(config, &journal.from)?.login(config, &journal.from)?;
+    }
+    Ok(())
+}
+
+fn give_back(args: &AdoptArgs) -> anyhow::Result<()> {
+    let config = args.source.load_alone()?;
+    let database = config.database.as_ref().context("a witness has no database")?;
+    let (data, me) = (database.data_dir.clone(), config.written_id().unwrap_or(MemberId(1)));
+    let Some(journal) = Journal::read(&config.directory)? else {
+        if data.exists() {
+            bail!(
+                "this cluster has adopted no database, so there is none to give back: regent.dev/existing-data: return is for those that have"
+            );
+        }
+        println!("The data are back already.");
+        return Ok(());
+    };
+    if journal.step >= Step::Stopped {
+        take_sign(&journal.from)?;
+    }
+    in_runtime(undo::run(args, config, me, journal))?;
+    data.parent().map_or(Ok(()), clear)
+}
+
+/// Removes Regent's folder, which MariaDB would take for a database; unless there are folders in it, which may be somebody's data.
+fn clear(folder: &Path) -> anyhow::Result<()> {
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        if entry.file_type()?.is_file() {
+            fs::remove_file(entry.path()).with_context(|| format!("cannot remove {}", entry.path().display()))?;
+        }
+    }
+    let _has_folders = fs::remove_dir(folder);
+    Ok(())
+}
+
+/// Leaves word in the place that the data have left.
+pub(super) fn leave_sign(from: &Path) -> anyhow::Result<()> {
+    let write = || {
+        fs::create_dir_all(from)?;
+        fs::write(from.join(SIGN), WORDS)
+    };
+    write().with_context(|| format!("cannot leave word in {}", from.display()))
+}
+
+/// Takes it away again, with the place if that was made for it.
+pub(super) fn take_sign(from: &Path) -> anyhow::Result<()> {
+    match fs::remove_file(from.join(SIGN)) {
+        Ok(()) => {
+            let _has_more = fs::remove_dir(from);
+            Ok(())
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error).with_context(|| format!("cannot clear {}", from.display())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_folder_of_regent_goes_unless_it_holds_folders() {
+        let volume = tempfile::tempdir().unwrap();
+        let regent = volume.path().join("regent");
+        fs::create_dir_all(regent.join("data.before")).unwrap();
+        fs::write(regent.join(".data.regent-probe"), "").unwrap();
+        clear(&regent).unwrap();
+        assert!(regent.join("data.before").exists());
+        fs::remove_dir(regent.join("data.before")).unwrap();
+        clear(&regent).unwrap();
+        clear(&regent).unwrap();
+        assert!(!regent.exists());
+    }
+
+    #[test]
+    fn the_old_place_is_never_empty_while_its_data_are_elsewhere() {
+        let volume = tempfile::tempdir().unwrap();
+        let old = volume.path().join("pgdata");
+        leave_sign(&old).unwrap();
+        assert!(fs::read_to_string(old.join(SIGN)).unwrap().contains("regent.dev/existing-data: return"));
+        take_sign(&old).unwrap();
+        take_sign(&old).unwrap();
+        assert!(!old.exists());
+    }
+}

@@ -1,0 +1,142 @@
+//! The other servers of a database that replicates by itself. The one that they receive from is adopted; theirs are stopped, and their data
+//! set aside by name: nothing of them is changed, and their members copy the cluster's.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use regent_engine::Heritage;
+use regent_node::config::{Config, Database};
+use regent_node::pod::existing_data::ASIDE;
+
+use super::{AdoptArgs, data_dir, how_to_stop, old_server};
+
+/// In the root of a volume: what is set aside, until all of it is there.
+const PART: &str = "before-regent.part";
+
+pub(super) fn set_aside(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Result<()> {
+    let from = args.from.clone().unwrap_or_else(|| database.data_dir.clone());
+    let from = from.canonicalize().with_context(|| format!("{}: name the old data directory by --from", from.display()))?;
+    ensure!(
+        !config.directory.join("raft").exists(),
+        "this member belongs to a cluster already (there is a Raft log in {}): nothing was changed",
+        config.directory.display()
+    );
+    let Some(server) = old_server::find(&from) else {
+        bail!("no server runs on {}, and only it can say whose replica it is: start it as ever", from.display());
+    };
+    let old = server.ask(config.engine, args.login.as_deref(), args.password_file.as_deref())?.heritage;
+    if old.upstream.is_empty() {
+        bail!(
+            "the server on {} receives from nobody: it may hold what no other has. Adopt it if the others are its replicas; else let it follow the one that is \
+             adopted, or take its data away yourself",
+            from.display()
+        );
+    }
+    if let Some(why) = is_needed(&old) {
+        bail!("the server on {} receives from {}, but {why}; nothing was changed", from.display(), old.upstream);
+    }
+    let aside = free_place(&from)?;
+    println!("The server on {} is a replica of {}.", from.display(), old.upstream);
+    if args.dry_run {
+        println!("It would be stopped, and its data set aside in {}.", aside.display());
+        return Ok(());
+    }
+    if let Some(finding) = how_to_stop(args, &server).filter(|finding| finding.refuses) {
+        bail!("{finding}; nothing was changed");
+    }
+    println!("stopping it …");
+    server.stop(config.engine, args.stop_unit.as_deref())?;
+    move_aside(&from, &aside)?;
+    println!("Its data are in {}, as it left them; remove them once the cluster is whole.", aside.display());
+    println!("Adopt {} on its own machine, then start this member: it copies.", old.upstream);
+    println!("The way back, until the cluster has served: move them to {} again, and start the old server.", from.display());
+    Ok(())
+}
+
+/// Why others may need what it holds, or that it runs; with the remedy.
+fn is_needed(old: &Heritage) -> Option<String> {
+    if old.writable {
+        return Some(
+            "it is writable, and may hold what no other has: see that nobody writes there, SET GLOBAL read_only = 1, and try again".to_owned(),
+        );
+    }
+    let followers = old.followers.join(", ");
+    (!followers.is_empty()).then(|| format!("others read from it: {followers}. End these, or set them aside, first"))
+}
+
+/// Sets the data aside; returns where they are.
+pub(super) fn put_aside(from: &Path) -> anyhow::Result<PathBuf> {
+    let aside = free_place(from)?;
+    move_aside(from, &aside)?;
+    Ok(aside)
+}
+
+/// Whether [`put_aside`] was interrupted at the root of this volume: nothing there looks like a database any more.
+pub(super) fn is_begun(volume: &Path) -> bool {
+    volume.join(PART).exists()
+}
+
+/// A name that nothing has yet: with something appended, or that of a folder in it where it is the root of a volume.
+fn free_place(from: &Path) -> anyhow::Result<PathBuf> {
+    let is_root = data_dir::is_mount_point(from);
+    let name = |number: u32| match (is_root, number) {
+        (true, 1) => from.join(ASIDE),
+        (true, number) => from.join(format!("{ASIDE}-{number}")),
+        (false, 1) => PathBuf::from(format!("{}.{ASIDE}", from.display())),
+        (false, number) => PathBuf::from(format!("{}.{ASIDE}-{number}", from.display())),
+    };
+    (1..100).map(name).find(|place| !place.exists()).context("there are too many directories that were set aside: remove some")
+}
+
+fn move_aside(from: &Path, aside: &Path) -> anyhow::Result<()> {
+    let (mut whole, mut parent) = (from.to_owned(), from.parent().context("the data directory has no parent")?);
+    if aside.starts_with(from) {
+        // File by file: an attempt that is interrupted goes on there.
+        (whole, parent) = (from.join(PART), from);
+        data_dir::pour(from, &whole)?;
+    }
+    fs::rename(&whole, aside).with_context(|| format!("cannot rename {} to {}", whole.display(), aside.display()))?;
+    fs::File::open(parent)?.sync_all().with_context(|| format!("cannot sync {}", parent.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_others_write_to_or_read_from_is_not_set_aside() {
+        let replica = Heritage { upstream: "db1".to_owned(), ..Heritage::default() };
+        assert_eq!(is_needed(&replica), None);
+        assert!(is_needed(&Heritage { writable: true, ..replica.clone() }).is_some_and(|why| why.contains("read_only")));
+        assert!(is_needed(&Heritage { followers: vec!["db3".to_owned()], ..replica }).is_some_and(|why| why.contains("db3")));
+    }
+
+    #[test]
+    fn what_lies_at_the_root_of_a_volume_is_set_aside_as_a_whole_or_not_yet() {
+        let volume = tempfile::tempdir().unwrap();
+        let (root, aside) = (volume.path(), volume.path().join(ASIDE));
+        for name in ["shop", "regent-agent", PART] {
+            fs::create_dir(root.join(name)).unwrap();
+        }
+        fs::write(root.join(PART).join("ibdata1"), "moved before the interruption").unwrap();
+        assert!(is_begun(root));
+        move_aside(root, &aside).unwrap();
+        assert!(aside.join("ibdata1").exists() && aside.join("shop").exists() && !is_begun(root));
+        assert!(root.join("regent-agent").exists());
+    }
+
+    #[test]
+    fn data_are_set_aside_under_a_name_that_nothing_has() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("data");
+        for expected in ["data.before-regent", "data.before-regent-2"] {
+            fs::create_dir(&data).unwrap();
+            fs::write(data.join("ibdata1"), "").unwrap();
+            let aside = free_place(&data).unwrap();
+            assert_eq!(aside, dir.path().join(expected));
+            move_aside(&data, &aside).unwrap();
+            assert!(aside.join("ibdata1").exists() && !data.exists());
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! `regent move-in`: asks the server outside everything, days before a cluster is founded as its replica. Changes nothing.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use regent_core::{EngineKind, MemberId};
+use regent_engine::{Authority, Examined, Finding};
+use regent_node::config::source::Source;
+use regent_node::external::ExternalPrimary;
+use serde::Serialize;
+
+use crate::server_version;
+use crate::server_version::Gets;
+
+/// Longer than the command takes.
+const LIVES: Duration = Duration::from_secs(24 * 3600);
+
+// What `regent move-in` is told.
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    source: Source,
+    /// Nothing is ever changed by this command; the word is taken all the same.
+    #[arg(long)]
+    dry_run: bool,
+    /// Print what was found out as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Everything that was found out.
+#[derive(Serialize)]
+struct Report<'a> {
+    engine: EngineKind,
+    from: &'a str,
+    version: &'a str,
+    holds: &'a str,
+    findings: &'a [Finding],
+    /// For `database.server_settings` of all members.
+    settings: &'a BTreeMap<String, String>,
+}
+
+/// Runs the command.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let config = args.source.load()?;
+    let move_in = config.move_in.as_ref().context("the settings have no section `move_in`: name the server outside there")?;
+    let me = config.written_id().unwrap_or(MemberId(1));
+    let members: Vec<MemberId> =
+        config.members.iter().filter(|member| !member.witness).map(|member| MemberId(member.id)).collect();
+    let engine = regent_node::setup::make_engine(&config, me)?.context("a witness has no database: ask on another member")?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    // Its sessions to a server that is verified go by one of their own.
+    engine.wire().certify(Authority::fleeting()?.issue(&["127.0.0.1".to_owned()], LIVES)?);
+    let known = runtime.block_on(ExternalPrimary::find(move_in, &config.directory)).map_err(|message| anyhow!(message))?;
+    let place = known.reach(&*engine)?;
+    let cannot = || format!("{} clusters cannot move in so", config.engine);
+    let (Examined { mut findings, holds, heritage }, gets) = match move_in.logical {
+        true => (runtime.block_on(engine.logical(&place, "").with_context(cannot)?.examine())?, Gets::Rows),
+        false => (runtime.block_on(engine.outside(&place).with_context(cannot)?.examine(&members))?, Gets::Copy),
+    };
+    // The agent's container in a pod has no server. The member that copies looks.
+    if !args.source.is_pod() {
+        findings.extend(server_version::compare(&config, &heritage, gets));
+    }
+    findings.sort_by_key(|finding| !finding.refuses);
+    findings.extend(move_in.advice().map(|advice| Finding::tell(advice, "")));
+    let report = Report {
+        engine: config.engine,
+        from: &known.address(),
+        version: &heritage.version,
+        holds: &holds,
+        findings: &findings,
+        settings: &heritage.settings,
+    };
+    if args.json {
+        println!("{}", serde_json::to_string_pretty(&report)?);
+    } else {
+        report.print();
+    }
+    let refused = findings.iter().filter(|finding| finding.refuses).count();
+    ensure!(refused == 0, "{refused} of these keep the cluster from moving in; nothing was changed");
+    if !args.json {
+        println!("\nNothing stands against it. Start all members with empty data directories: regent run {}", args.source);
+    }
+    Ok(())
+}
+
+// === impl Report ===
+
+impl Report<'_> {
+    fn print(&self) {
+        println!("{} {} at {}: {}", self.engine, self.version, self.from, self.holds);
+        for (title, refuses) in [("Keeps the cluster from moving in:", true), ("Good to know:", false)] {
+            let part: Vec<&Finding> = self.findings.iter().filter(|finding| finding.refuses == refuses).collect();
+            if !part.is_empty() {
+                println!("\n{title}");
+                part.iter().for_each(|finding| println!("  * {finding}"));
+            }
+        }
+        if !self.settings.is_empty() {
+            println!("\nWhat people have set there, for `database.server_settings` of all members:");
+            self.settings.iter().for_each(|(name, value)| println!("  {name}: {}", serde_json::json!(value)));
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! `regent restore`: founds a cluster upon a backup, and the log behind it up to any instant.
+//!
+//! ```text
+//!   wish ─► catalogue: possible? (a second) ─► target: empty, room, version ─► base ─► log ─► replay on a private server
+//!        ─► its position shows that everything is there ─► present passwords, a clean stop ─► `regent run`, as on any first member
+//! ```
+//!
+//! Until the last step the data directory counts as empty: whatever interrupts a restore, half a database never serves.
+
+mod drill;
+mod history;
+mod online;
+mod partial;
+mod plan;
+mod replay;
+mod rollback;
+pub mod snapshot;
+mod tablespace_mapping;
+mod target;
+mod temporary;
+mod time;
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, bail, ensure};
+pub(crate) use drill::record_failure;
+use jiff::Timestamp;
+pub(crate) use online::{forget, keeps, ready_place, see_fit};
+use partial::OnlyArgs;
+use plan::RestorePlan;
+use regent_archive::{Agent, Founding, Place, Store, StoreSettings, Wish, founding_id};
+use regent_core::MemberId;
+use regent_core::backup::UpgradeStep;
+use regent_engine::{Donor, Secret};
+use regent_kube::Happening;
+use regent_node::config::Config;
+use regent_node::config::source::Source;
+use regent_node::logs::LogFormat;
+use regent_node::{logs, pod};
+
+use crate::command::{StoreArgs, block_on};
+use crate::progress::ProgressReport;
+
+const EXAMPLES: &str = "Examples:
+  regent restore --config regent.yaml --at '2026-11-21 10:59:59 Europe/Berlin' --only shop.orders
+  regent restore --config new.yaml --from shop --store s3://backups/regent --latest --hold-events
+  regent restore --config regent.yaml --drill";
+
+// What `regent restore` is told.
+#[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(flatten)]
+    pub(crate) source: Source,
+    #[command(flatten)]
+    pub(crate) wish: TargetArgs,
+    /// In a pod, before its agent starts: only where this member founds the cluster, and once.
+    #[arg(long, hide = true, requires = "kubernetes")]
+    founds: bool,
+    /// Where this member has a database already: keep it beside the restored one, until `--done` or `--undo`. Regent must be stopped on
+    /// all members.
+    #[arg(long)]
+    in_place: bool,
+    /// Beside the data of a member that runs: what `regentctl restore` asks for.
+    #[arg(long, hide = true, conflicts_with_all = ["in_place", "founds"])]
+    pub(crate) beside: bool,
+    /// Ends with the process that has started it.
+    #[arg(long, hide = true, value_name = "PID")]
+    pub(crate) bound_to: Option<u32>,
+    /// The identity of the database that it is to replace.
+    #[arg(long, hide = true, requires = "beside")]
+    system_id: Option<String>,
+    /// Show what would be restored, and fail if the restore would be refused. With --only this restores a temporary copy.
+    #[arg(long, conflicts_with_all = ["follow", "done", "undo", "forget", "drill"])]
+    pub(crate) dry_run: bool,
+    /// MySQL, MariaDB: disable all scheduled events in the restored data, and print how to enable each.
+    #[arg(long, conflicts_with = "drill")]
+    hold_events: bool,
+    /// PostgreSQL: restore the tablespace from OLDDIR into the empty NEWDIR instead of the data directory. May be repeated.
+    #[arg(long, value_name = "OLDDIR=NEWDIR", conflicts_with = "drill")]
+    tablespace_mapping: Vec<tablespace_mapping::Mapping>,
+    /// The cluster whose backups are taken, if it had another name.
+    #[arg(long, value_name = "CLUSTER")]
+    from: Option<String>,
+    /// The backups of one founding, where a cluster of this name was founded more than once; a refusal names them.
+    #[arg(long, value_name = "ID")]
+    founding: Option<String>,
+    #[command(flatten)]
+    only: OnlyArgs,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+#[derive(Default, clap::Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct TargetArgs {
+    /// Everything that was archived.
+    #[arg(long)]
+    latest: bool,
+    /// Test the backups: restore everything into a temporary copy, read it, remove it, and record the outcome.
+    #[arg(long, conflicts_with = "in_place")]
+    drill: bool,
+    /// Exactly what was committed up to this instant, for example 2026-11-21T10:00:00Z or "2026-11-21 11:00:00+01".
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
+    /// Everything before this transaction: a GTID; with PostgreSQL a transaction's id or an LSN.
+    #[arg(long, value_name = "TRANSACTION")]
+    before: Option<String>,
+    /// After a restore in place, on each of the other members: keep its database aside, so that it copies the restored one.
+    #[arg(long)]
+    follow: bool,
+    /// Everything is as it should be: remove what a restore in place has kept on this member.
+    #[arg(long)]
+    done: bool,
+    /// Take a restore in place back: what was kept on this member replaces what was restored. Regent must be stopped on all members.
+    #[arg(long)]
+    undo: bool,
+    /// Removes what was restored beside the data of a member that runs.
+    #[arg(long, hide = true)]
+    pub(crate) forget: bool,
+    /// Brings the data of a member that runs to the version of its pod's image.
+    #[arg(long, hide = true, value_name = "STEP")]
+    pub(crate) upgrade: Option<UpgradeStep>,
+}
+
+/// `regent restore`.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    if !args.founds {
+        return block_on(restore(args));
+    }
+    block_on(async {
+        if !pod::founds_anew().await? {
+            println!("Nothing is restored: the cluster was founded before, or this member has data, or joins others.");
+            return pod::hand_over();
+        }
+        let restored = restore(args).await.and_then(|()| pod::hand_over());
+        if let Err(error) = &restored {
+            pod::tell_people(Happening::warning("RestoreFailed", "Restore", format!("{error:#}"))).await;
+        }
+        restored
+    })
+}
+
+async fn restore(args: &Args) -> anyhow::Result<()> {
+    let wish = args.wish.read()?;
+    let config = args.source.load()?;
+    let me = config.written_id().unwrap_or(MemberId(1));
+    let Some(wish) = wish else {
+        if args.beside {
+            return online::end(&config, me, &args.wish).await;
+        }
+        return rollback::run(&config, me, &args.wish).await;
+    };
+    let only = args.only.read(&config, args.hold_events)?;
+    if args.wish.drill {
+        let drilled = async { drill::run(&config, me, &choose(args, &config, &wish).await?).await };
+        return Box::pin(drilled).await.inspect_err(|error| crate::backup::report::leave_failure(config.exchange(), error));
+    }
+    let mut choice = choose(args, &config, &wish).await?;
+    if let Some(only) = only {
+        return only.run(&config, me, &choice, &made(&config, me)?, args.dry_run).await;
+    }
+    if args.beside {
+        let theirs = &choice.base.manifest.system_id;
+        if let Some(ours) = args.system_id.as_ref().filter(|ours| !theirs.is_empty() && *ours != theirs) {
+            bail!(
+                "the backup is of another database of this name, or of this one in another major version ({theirs}, and it is {ours} now): restore it into a new cluster"
+            );
+        }
+        return online::make(&config, me, &mut choice, &made(&config, me)?, args.dry_run).await;
+    }
+    let target = target::examine(&config, &choice, args).await;
+    if args.dry_run {
+        let checked = target.and_then(|_| target::check_program(&config, &choice.base.manifest.server_version));
+        checked.and(choice.check_last_failure().await).context("this was a dry run, and the restore would fail")?;
+        println!("Nothing was changed: this was a dry run.");
+        return Ok(());
+    }
+    let held = target?.restore(&config, me, &choice, &made(&config, me)?).await?.report();
+    println!("Restored, and checked by its position: the database holds {held}.");
+    let others = if args.in_place { "after `regent restore --follow` there" } else { "with empty data directories" };
+    if !args.founds {
+        println!("Start Regent on this member now, and on the others, {others}: they copy.");
+    }
+    Ok(())
+}
+
+/// Finds the backup for a recovery target, and prints it.
+async fn choose(args: &Args, config: &Config, wish: &Wish) -> anyhow::Result<RestorePlan> {
+    let store = Store::open(&args.store.settings(config)?)?;
+    let cluster = args.from.as_deref().unwrap_or(&config.cluster);
+    let whose = history::whose(config, args.from.as_deref(), args.founding.as_deref()).await;
+    let mut choice = RestorePlan::make(&store, cluster, &whose, wish).await?;
+    let engine = choice.base.manifest.engine;
+    ensure!(
+        engine == config.engine,
+        "the backups of {cluster} are of {engine}, and `{}` says `engine: {}`",
+        args.source,
+        config.engine
+    );
+    choice.check_settings(config)?;
+    println!("{choice}");
+    Ok(choice)
+}
+
+/// The application's password: its account gets it.
+fn made(config: &Config, me: MemberId) -> anyhow::Result<Secret> {
+    let engine = config.engine_config(me).map_err(anyhow::Error::msg)?.context("a witness has no database")?;
+    Ok(engine.application.map_or_else(|| Secret::new(""), |application| application.password))
+}
+
+// === impl TargetArgs ===
+
+impl TargetArgs {
+    /// `None`: nothing is to be restored.
+    fn read(&self) -> anyhow::Result<Option<Wish>> {
+        match (&self.at, &self.before) {
+            (Some(at), _) => Ok(Some(Wish::At(time::parse(at).context("--at")?))),
+            (_, Some(transaction)) => Ok(Some(Wish::Before(transaction.clone()))),
+            _ => Ok((self.latest || self.drill).then_some(Wish::Latest)),
+        }
+    }
+}
+
+// An upgrade of the data keeps what a member had in the same way.
+pub(crate) use rollback::{RollbackData, see_all_stopped, see_stopped};
+
+/// This member copies the new database, and keeps what it had.
+///
+/// # Errors
+/// Regent runs here, or something is kept already.
+pub(crate) async fn follow(config: &Config) -> anyhow::Result<()> {
+    rollback::run(config, config.written_id().unwrap_or(MemberId(1)), &TargetArgs { follow: true, ..TargetArgs::default() }).await
+}
+
+/// What was kept goes (`done`), or replaces what came after it.
+///
+/// # Errors
+/// As [`follow`]; or nothing is kept.
+pub(crate) async fn end(config: &Config, done: bool) -> anyhow::Result<()> {
+    rollback::run(config, config.written_id().unwrap_or(MemberId(1)), &TargetArgs { done, undo: !done, ..TargetArgs::default() })
+        .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_instant_needs_its_time_zone() {
+        let read = |at: &str| TargetArgs { at: Some(at.to_owned()), ..TargetArgs::default() }.read();
+        let noon = Wish::At("2026-11-21T11:00:00Z".parse().expect("an instant"));
+        assert_eq!(read("2026-11-21 12:00:00+01").expect("an instant"), Some(noon));
+        assert!(read("2026-11-21 12:00:00").is_err_and(|error| format!("{error:#}").contains("time zone")));
+    }
+}

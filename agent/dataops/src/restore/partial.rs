@@ -1,0 +1,233 @@
+//! `regent restore --only shop.orders`: one database or table, beside what there is now.
+//!
+//! ```text
+//!   backup + log ─► scratch, a private server ── copy, compare ──► file, or the primary that serves on this member ─► removed
+//! ```
+//!
+//! What can be refused is refused before the backup is brought back. The cluster serves on all the while.
+
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use regent_archive::Agent;
+use regent_core::{EngineKind, Epoch, MemberId};
+use regent_engine::part::{Destination, FIFO, Primary, Report, STAGING, Script, split_names};
+use regent_engine::{Part, Secret};
+use regent_node::config::Config;
+use regent_node::disk_reserve;
+use regent_node::server::temporary::TemporaryServer;
+use regent_node::setup::engine_of;
+use regent_sys::file::with_suffix;
+use tokio::io::AsyncWriteExt as _;
+
+use super::plan::RestorePlan;
+use super::temporary::with_restored;
+use crate::backup::base::make_pipe;
+use crate::progress::ProgressReport;
+use crate::scratch;
+
+const SYSTEM_DATABASES: [&str; 5] = ["information_schema", "mysql", "performance_schema", "regent", "sys"];
+
+#[derive(Default, clap::Args)]
+pub(super) struct OnlyArgs {
+    /// Only this database, or this table of it (shop, shop.orders): into the cluster that runs, beside what is there. Run it on the primary.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["in_place", "drill", "tablespace_mapping"])]
+    only: Option<String>,
+    /// What the copy is called: a database, or with PostgreSQL the schema of a table. Its old name puts back what is gone.
+    #[arg(long = "as", value_name = "NAME", requires = "only")]
+    name: Option<String>,
+    /// Write it as SQL into this file instead.
+    #[arg(long, value_name = "FILE", requires = "only")]
+    into_file: Option<PathBuf>,
+}
+
+/// A wish for one part.
+pub(super) struct Only {
+    part: Part,
+    into: String,
+    hold_events: bool,
+    file: Option<PathBuf>,
+}
+
+// === impl OnlyArgs ===
+
+impl OnlyArgs {
+    /// `None`: the whole backup is wanted.
+    ///
+    /// # Errors
+    /// The name is none.
+    pub(super) fn read(&self, config: &Config, hold_events: bool) -> anyhow::Result<Option<Only>> {
+        let Some(only) = &self.only else { return Ok(None) };
+        let part = Part::read(config.engine, only).map_err(anyhow::Error::msg).context("--only")?;
+        // In a file it has the name that it had: nothing is beside it there.
+        let usual = if self.into_file.is_some() { part.home().to_owned() } else { part.beside() };
+        let into = match self.name.as_ref().map(|name| (name, split_names(name))) {
+            None => usual,
+            Some((_, Some(names))) if names.len() == 1 => names.concat(),
+            Some((name, _)) if !name.is_empty() && !name.contains(['\n', '`', '"']) => name.clone(),
+            Some((name, _)) => bail!("--as: '{name}' is no name"),
+        };
+        // PostgreSQL would shorten it without a word.
+        let fits = if config.engine == EngineKind::Postgres { into.len() <= 63 } else { into.chars().count() <= 64 };
+        ensure!(fits, "the name '{into}' is too long: choose another by --as");
+        ensure!(![&part.database, &into].iter().any(|name| *name == STAGING), "Regent needs the name {STAGING} for itself");
+        let is_system = config.engine != EngineKind::Postgres && SYSTEM_DATABASES.contains(&into.to_lowercase().as_str());
+        ensure!(!is_system || into == part.database, "--as: {into} is a system database: choose another name");
+        Ok(Some(Only { into, hold_events, file: self.into_file.clone(), part }))
+    }
+}
+
+// === impl Only ===
+
+impl Only {
+    /// Restores it.
+    ///
+    /// # Errors
+    /// What stands against it, or failed. Nothing is left of it then.
+    pub(super) async fn run(
+        &self,
+        config: &Config,
+        me: MemberId,
+        choice: &RestorePlan,
+        made: &Secret,
+        dry_run: bool,
+    ) -> anyhow::Result<()> {
+        let _claim = scratch::Claim::take(config, scratch::ONLY)?;
+        println!("  only     {}, {}", self.part, self.place());
+        let report = match &self.file {
+            Some(file) => Box::pin(self.write_file((config, me), (choice, made), file, dry_run)).await?,
+            None => Box::pin(self.load((config, me), (choice, made), dry_run)).await?,
+        };
+        for (title, objects) in [
+            ("Also restored", &report.also_restored),
+            ("Uses, and does not contain", &report.shared),
+            ("Left out", &report.left_out),
+            ("Note", &report.notes),
+        ] {
+            objects.iter().for_each(|object| println!("{title}: {object}"));
+        }
+        println!("Tables: {}. Rows: {}.", report.tables, report.rows);
+        match (dry_run, &self.file) {
+            (true, _) => println!("Nothing was changed: this was a dry run."),
+            (false, Some(file)) => {
+                println!("Wrote {} to {}.", self.part, file.display());
+                if self.part.table.is_none() && config.engine != EngineKind::Postgres {
+                    println!("WARNING: loading the file replaces tables of the same names. Load it into an empty database.");
+                }
+                if self.into == self.part.database && config.engine != EngineKind::Postgres {
+                    println!("WARNING: its triggers and events may write to {}. For a copy beside it, add --as NAME.", self.into);
+                }
+            }
+            (false, None) => println!("The copy equals the backup.\n{} is {}.", self.part, self.place()),
+        }
+        Ok(())
+    }
+
+    fn place(&self) -> String {
+        match (&self.file, &self.part.table) {
+            (Some(file), _) => format!("as SQL in {}", file.display()),
+            (None, None) => format!("in the cluster as database {}", self.into),
+            (None, Some(table)) if self.part.schema.is_empty() => format!("in the cluster as {}.{table}", self.into),
+            (None, Some(table)) => format!("in the cluster as {}.{table} of database {}", self.into, self.part.database),
+        }
+    }
+
+    /// The file gets its name when it is complete.
+    async fn write_file(
+        &self,
+        member: (&Config, MemberId),
+        backup: (&RestorePlan, &Secret),
+        file: &Path,
+        dry_run: bool,
+    ) -> anyhow::Result<Report> {
+        let is_free = || {
+            ensure!(!file.exists(), "{} is there already: name another file", file.display());
+            Ok(())
+        };
+        is_free()?;
+        let (partial, cannot) =
+            (with_suffix(file, &format!(".partial-{}", std::process::id())), || format!("cannot write {}", file.display()));
+        let new = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&partial).with_context(cannot)?;
+        let (mut output, mut nowhere) = (tokio::fs::File::from_std(new), tokio::io::sink());
+        let written = with_restored(member, scratch::ONLY, backup, async |server| {
+            let script = if dry_run { Script(&mut nowhere) } else { Script(&mut output) };
+            let report = self.copy(server, member.0, Destination::File(script)).await?;
+            output.flush().await.and(output.sync_all().await).with_context(cannot)?;
+            is_free()?;
+            if !dry_run {
+                std::fs::rename(&partial, file).with_context(cannot)?;
+            }
+            Ok(report)
+        })
+        .await;
+        let _renamed = std::fs::remove_file(&partial);
+        written
+    }
+
+    async fn load(
+        &self,
+        (config, me): (&Config, MemberId),
+        backup: (&RestorePlan, &Secret),
+        dry_run: bool,
+    ) -> anyhow::Result<Report> {
+        let epoch = see_primary(config).await?;
+        let live = config.engine_config(me).map_err(anyhow::Error::msg)?.context("no database server")?;
+        engine_of(config.engine, live.clone())?.partial_restore().check_free(&self.part, &self.into).await?;
+        let mut source = None;
+        let loaded = with_restored((config, me), scratch::ONLY, backup, async |server| {
+            source = Some(server.shared_engine()).filter(|_| !dry_run);
+            // A supervisor runs one job at a time.
+            let loader = TemporaryServer::open(config, me, &with_suffix(&live.data_dir, ".into"), "i").await?;
+            make_pipe(&loader.run_dir().join(FIFO))?;
+            let primary = Primary { config: &live, loader: loader.host(), loader_dir: loader.run_dir(), dry_run };
+            self.copy(server, config, Destination::Primary(primary)).await
+        })
+        .await;
+        if let Some(source) = source
+            && let Err(error) = source.partial_restore().clean_up(&live).await
+        {
+            eprintln!("Warning: the database {STAGING} may be left. The next `--only` removes it. {error}");
+        }
+        let report = loaded?;
+        let is_same = see_primary(config).await.is_ok_and(|now| now == epoch);
+        ensure!(
+            is_same,
+            "another server became primary meanwhile: {} may lack a part; remove it, and try again there",
+            self.into
+        );
+        Ok(report)
+    }
+
+    async fn copy(&self, server: &TemporaryServer, config: &Config, to: Destination<'_>) -> anyhow::Result<Report> {
+        let (parts, teller) = (server.engine().partial_restore(), ProgressReport::new("copying and comparing"));
+        self.see_room_for(parts.find(&self.part).await?, config)?;
+        make_pipe(&server.run_dir().join(FIFO))?;
+        let report = parts.restore(server.host(), &self.part, &self.into, to, self.hold_events).await?;
+        teller.done("done");
+        Ok(report)
+    }
+
+    /// The copy and its log come on the volume of a database that serves: as much must be left as it takes.
+    fn see_room_for(&self, size: u64, config: &Config) -> anyhow::Result<()> {
+        let Some(database) = config.database.as_ref().filter(|_| self.file.is_none()) else { return Ok(()) };
+        let volume = database.data_dir.parent().unwrap_or(&database.data_dir);
+        let free = disk_reserve::free(volume).with_context(|| format!("cannot measure {}", volume.display()))?;
+        let needed = size.saturating_mul(3);
+        let (place, free_mib, needed_mib) = (volume.display(), free >> 20, needed >> 20);
+        ensure!(free >= needed, "{place} has {free_mib} MiB free, and {needed_mib} MiB are needed: take the copy by --into-file");
+        Ok(())
+    }
+}
+
+/// Writes happen on the primary alone, and only its own member is let in with all rights.
+async fn see_primary(config: &Config) -> anyhow::Result<Epoch> {
+    let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await;
+    let view = view.context("the cluster does not run here: start it, or take the copy as SQL by --into-file")?;
+    let primary = view.members.iter().find(|member| Some(member.id) == view.primary);
+    match primary {
+        Some(primary) if primary.name == config.member.name => Ok(view.epoch),
+        Some(primary) => bail!("{} is the primary: run this there, or take the copy as SQL by --into-file", primary.name),
+        None => bail!("there is no primary now: wait for one, or take the copy as SQL by --into-file"),
+    }
+}

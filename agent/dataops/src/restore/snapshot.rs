@@ -1,0 +1,305 @@
+//! A copy of a data volume that a snapshot has given: tried out in a pod of its own, or the beginning of a new cluster.
+//!
+//! ```text
+//!   marks: of one instant? ─► private server: starts, holds all that the marks say ─┬─ read, promoted, written to: the snapshot is good
+//!                                                                                   └─ [ log up to a wish ] ─► present passwords ─► founded
+//! ```
+//!
+//! A founding that is interrupted goes on: the volume is nobody's but this cluster's.
+
+mod begun;
+mod renew;
+mod room;
+
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use begun::Begun;
+use jiff::SignedDuration;
+use regent_archive::catalogue::Base;
+use regent_archive::restore::judge;
+use regent_archive::{BaseId, Manifest, Place, Store, replay as log_files};
+use regent_core::{EngineKind, MemberId, Position};
+use regent_engine::alone::Handover;
+use regent_engine::{Alone, EngineError, Fault, Renewal, Secret};
+use regent_kube::Happening;
+use regent_node::config::Config;
+use regent_node::config::source::Source;
+use regent_node::server::temporary::TemporaryServer;
+use regent_node::state::snapshot_marks;
+use regent_node::state::snapshot_marks::Mark;
+use regent_node::{clock, pod};
+use regent_supervisor::protocol::{Ask, Job};
+use regent_sys::file::with_suffix;
+use tokio::time::{sleep, timeout};
+
+use super::replay::{self, Interrupted, Restored};
+use super::rollback::remove;
+use super::target::check_version;
+use super::{TargetArgs, made};
+use crate::backup::base::modest;
+use crate::command::{StoreArgs, block_on};
+use crate::progress::ProgressReport;
+
+const SHORT: Duration = Duration::from_secs(60);
+/// Reading everything, or a promotion.
+const LONG: Duration = Duration::from_secs(12 * 3600);
+/// Between two looks at a server that starts.
+const LOOK: Duration = Duration::from_millis(100);
+/// Between two questions whether it ever will.
+const ASSIST: Duration = Duration::from_secs(2);
+/// A server tells one after the other what it needs more of than it was given.
+const STARTS: usize = 8;
+/// A copy may hold what was committed so long after its last mark: [`snapshot_marks::judge`] allows for a busy disk.
+const MARKED: SignedDuration = SignedDuration::from_secs(15);
+
+// What `regent volume` is told.
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    source: Source,
+    /// The snapshot's identity.
+    id: String,
+    /// Before the agent starts: found this pod's cluster upon the volume, once. Else the copy is only tried out.
+    #[arg(long, requires = "kubernetes")]
+    founds: bool,
+    /// Before that: make this folder, which the other cluster's agent had on the volume, a new one.
+    #[arg(long, value_name = "FOLDER", requires = "data", conflicts_with = "founds")]
+    renews: Option<PathBuf>,
+    /// Where the data directory lies then.
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// The cluster in the store whose log goes on from the snapshot.
+    #[arg(long, value_name = "CLUSTER", requires = "url")]
+    from: Option<String>,
+    /// The history in the store, if not the snapshot's own.
+    #[arg(long, value_name = "ID", requires = "from")]
+    founding: Option<String>,
+    /// The snapshot, and everything that was archived behind it.
+    #[arg(long)]
+    latest: bool,
+    /// The snapshot, and what was committed behind it up to this instant.
+    #[arg(long, value_name = "TIME", conflicts_with = "latest")]
+    at: Option<String>,
+    /// The snapshot, and everything before this transaction.
+    #[arg(long, value_name = "TRANSACTION", conflicts_with_all = ["latest", "at"])]
+    before: Option<String>,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+/// `regent volume`.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    if let Some((folder, data)) = args.renews.as_ref().zip(args.data.as_ref()) {
+        return renew::renew(folder, data, &args.id);
+    }
+    block_on(async {
+        if !args.founds {
+            return try_out(args).await;
+        }
+        let founded = found(args).await.and_then(|()| pod::hand_over());
+        if let Err(error) = &founded {
+            pod::tell_people(Happening::warning("RestoreFailed", "Restore", format!("{error:#}"))).await;
+        }
+        founded
+    })
+}
+
+/// Changes the volume: it is a copy for this alone.
+async fn try_out(args: &Args) -> anyhow::Result<()> {
+    let config = modest(&args.source.load()?);
+    let (data, me) = place(&config)?;
+    let mark = snapshot_marks::judge(data, &args.id)?;
+    let server = TemporaryServer::open(&config, me, data, "v").await.context("cannot start a server on the copy")?;
+    let copy = Running::start(&server, &made(&config, me)?).await?;
+    copy.see_whole(&mark)?;
+    let tables = copy.alone.read_all(LONG).await.context("the copy cannot be read")?;
+    copy.alone.try_out(LONG).await.context("the copy cannot be written to")?;
+    let held = copy.held;
+    server.close().await?;
+    println!("Good: {tables} tables were read, and the copy was promoted and written to. It held {held}.");
+    Ok(())
+}
+
+async fn found(args: &Args) -> anyhow::Result<()> {
+    if !pod::is_first_pod()? {
+        println!("This member copies from the first.");
+        return Ok(());
+    }
+    let config = modest(&args.source.load()?);
+    let (data, me) = place(&config)?;
+    if !snapshot_marks::is_of(data, &args.id) {
+        // Looked at without a claim: the right volume must be able to found it still.
+        ensure!(
+            pod::is_member()? || pod::is_founded().await?,
+            "the volume of this pod is no copy of the snapshot {}: delete its claim, and make it from that VolumeSnapshot",
+            args.id
+        );
+        println!("Nothing is done: the cluster was founded before, or this member has data.");
+        return Ok(());
+    }
+    ensure!(
+        !pod::is_member()?,
+        "the agent's folder on this volume is that of the cluster that the snapshot is of, and was not renewed"
+    );
+    let Some(begun) = Begun::with(data, &config.directory, &args.id)? else {
+        println!("The cluster was founded upon the snapshot before.");
+        return snapshot_marks::end(data);
+    };
+    // The record outlives a database of this name and its volumes: the snapshot's data must still be there when it is cleared.
+    ensure!(
+        pod::claims().await?,
+        "ConfigMap {0}-regent says that a cluster of this name was founded before, and nothing was changed: if all its volumes are gone, delete \
+         Service {0}-primary and its EndpointSlices, then remove the key `founded` there; if it serves, delete this pod's claim and the pod",
+        config.cluster
+    );
+    let server = TemporaryServer::open(&config, me, data, "v").await.context("cannot start a server on the volume")?;
+    let held = fill(args, &config, &server, begun, &made(&config, me)?).await?;
+    println!("Founded upon the snapshot: the database holds {held}.");
+    server.host().ask(Ask::Run(Job::EndData), SHORT).await?;
+    server.close().await?;
+    snapshot_marks::end(data)
+}
+
+fn place(config: &Config) -> anyhow::Result<(&Path, MemberId)> {
+    let database = config.database.as_ref().context("a witness has no database")?;
+    Ok((&database.data_dir, config.written_id().unwrap_or(MemberId(1))))
+}
+
+/// The data are as wished for, with the present passwords, and know nothing of an older life.
+async fn fill(
+    args: &Args,
+    config: &Config,
+    server: &TemporaryServer,
+    mut begun: Begun,
+    made: &Secret,
+) -> anyhow::Result<Position> {
+    let (data, _) = place(config)?;
+    check_version(config, server, &begun.mark.version).await?;
+    let teller = ProgressReport::new("starting the copy");
+    let copy = Running::start(server, made).await?;
+    teller.done(&copy.held.to_string());
+    copy.see_whole(&begun.mark)?;
+    // An attempt that was interrupted may have come as far.
+    let has_all = begun.goal.as_ref().is_some_and(|goal| judge(goal, &copy.held).is_ok());
+    let wish = args.wish().read()?.filter(|_| !has_all);
+    let Some(wish) = wish else {
+        copy.alone.finish(server.host(), &copy.held, LONG).await?;
+        let notes = copy.alone.hand_over(&Handover::default(), LONG).await?;
+        server.stop().await?;
+        log_files::forget_owner(data)?;
+        return Ok(Restored { held: copy.held, notes }.report());
+    };
+    server.stop().await?;
+    let store = Store::open(&args.store.settings(config)?)?;
+    let cluster = args.from.as_deref().unwrap_or(&begun.mark.cluster);
+    let place = Place::open(&store, cluster, args.founding.as_deref().unwrap_or(&begun.mark.founding));
+    let plan = place.catalogue().await?.go_on(copy.base(&begun.mark)?, &wish)?;
+    let teller = ProgressReport::new("bringing the log back");
+    let folder = with_suffix(data, ".log");
+    remove(&folder)?;
+    room::see(data, plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum())?;
+    let log = place.fetch_log(&plan, &folder, &|progress| teller.tell(progress)).await?;
+    teller.done(&format!("files: {}", log.files.len()));
+    begun.aim(&config.directory, &log.reaches)?;
+    let handover = replay::lay(&log, data).await?;
+    let held = replay::run(server, &copy.held, &log, (made, 0), (Interrupted::GoesOn, &handover)).await?.report();
+    remove(&folder)?;
+    Ok(held)
+}
+
+/// A server that runs on the copy, and follows nobody.
+struct Running<'s> {
+    alone: &'s dyn Alone,
+    engine: EngineKind,
+    held: Position,
+}
+
+// === impl Running ===
+
+impl<'s> Running<'s> {
+    /// Starts it with the present passwords; returns when it has applied all that came with the volume.
+    async fn start(server: &'s TemporaryServer, made: &Secret) -> anyhow::Result<Self> {
+        let engine = server.engine();
+        let alone = engine.block_on().context("there are no private servers of this engine")?;
+        let mut attempt = 0;
+        let held = loop {
+            attempt += 1;
+            engine.prepare_start(server.host()).await?;
+            let renewal = engine.renew(made);
+            let given = renewal.start.clone();
+            match settle(server, alone, renewal).await {
+                Ok(held) => break held,
+                // What it said at its end, or while it stood, is in its next start.
+                Err(error) if attempt < STARTS && engine.renew(made).start != given => {
+                    tracing::info!(%error, "The server is started again with what it needs");
+                    server.stop().await?;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        };
+        Ok(Self { alone, engine: engine.kind(), held })
+    }
+
+    /// What was on the disk before the snapshot must be in it.
+    fn see_whole(&self, mark: &Mark) -> anyhow::Result<()> {
+        let Some(least) = &mark.held else { return Ok(()) };
+        // On one history amounts tell who has more.
+        ensure!(
+            self.held.amount() >= least.amount(),
+            "the copy holds {}, and its server had {least} on its disk before: the storage has not copied the volume as it was at one instant",
+            self.held
+        );
+        Ok(())
+    }
+
+    /// As if it were in the store.
+    fn base(&self, mark: &Mark) -> anyhow::Result<Base> {
+        let at = clock::instant(mark.at_ms)
+            .and_then(|at| at.checked_add(MARKED).ok())
+            .context("the marks of the snapshot name no instant")?;
+        let manifest = Manifest { server_version: mark.version.clone(), ..Manifest::new(self.engine, self.held.clone(), at) };
+        Ok(Base { id: BaseId::new(at, 0), manifest, verified: None })
+    }
+}
+
+async fn settle(server: &TemporaryServer, alone: &dyn Alone, renewal: Renewal) -> Result<Position, EngineError> {
+    let (engine, host) = (server.engine(), server.host());
+    let mut started = pin!(server.start_renewed(renewal));
+    let status = loop {
+        if let Ok(status) = timeout(ASSIST, &mut started).await {
+            break status?;
+        }
+        if let Some(recovery) = engine.wal_recovery()
+            && recovery.assist(host, None).await.unwrap_or(false)
+        {
+            let detail = "it was taken within a transaction of many parts, and nobody can tell it any more who sees what: take another snapshot";
+            return Err(EngineError::new("start the copy", Fault::Refused, detail));
+        }
+    };
+    if engine.kind() != EngineKind::Postgres {
+        // What it had received and not applied is in the store, if it counted.
+        alone.finish(host, &status.position, SHORT).await?;
+        return Ok(engine.status(SHORT).await?.position);
+    }
+    let mut last = None;
+    loop {
+        let now = alone.replayed(host, SHORT).await?;
+        if now.is_over && last.as_ref() == Some(&now.position) {
+            return Ok(now.position);
+        }
+        last = Some(now.position);
+        server.still_runs()?;
+        sleep(LOOK).await;
+    }
+}
+
+// === impl Args ===
+
+impl Args {
+    fn wish(&self) -> TargetArgs {
+        TargetArgs { latest: self.latest, at: self.at.clone(), before: self.before.clone(), ..TargetArgs::default() }
+    }
+}

@@ -1,0 +1,85 @@
+//! `--tablespace-mapping`: moves restored tablespaces out of the data directory.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, chown, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::str::FromStr;
+
+use anyhow::{Context as _, ensure};
+use regent_supervisor::homes::original_locations;
+
+/// The original location of a tablespace, and its new one.
+#[derive(Clone, Debug)]
+pub(super) struct Mapping {
+    old: PathBuf,
+    new: PathBuf,
+}
+
+impl FromStr for Mapping {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (old, new) =
+            text.split_once("=/").filter(|(old, _)| old.starts_with('/')).ok_or("write two absolute paths as OLDDIR=NEWDIR")?;
+        Ok(Self { old: old.into(), new: Path::new("/").join(new) })
+    }
+}
+
+/// Refuses a new location that is not an empty directory of its own.
+pub(super) fn check(mappings: &[Mapping]) -> anyhow::Result<()> {
+    for (index, Mapping { old, new }) in mappings.iter().enumerate() {
+        let is_empty = fs::read_dir(new).is_ok_and(|all| all.flatten().all(|entry| entry.file_name() == "lost+found"));
+        ensure!(is_empty, "--tablespace-mapping: {} must be an empty directory", new.display());
+        let is_repeated = mappings[..index].iter().any(|other| other.old == *old || other.new == *new);
+        ensure!(!is_repeated, "--tablespace-mapping: {} or {} is named twice", old.display(), new.display());
+    }
+    Ok(())
+}
+
+/// Refuses a location that neither the base backup nor the WAL in `data` has.
+pub(super) fn check_known(data: &Path, mappings: &[Mapping]) -> anyhow::Result<()> {
+    if !mappings.is_empty() {
+        regent_node::server::temporary::redirect_wal(data)?;
+    }
+    let known: Vec<PathBuf> = original_locations(data)?.into_values().collect();
+    for Mapping { old, .. } in mappings {
+        ensure!(
+            known.contains(old),
+            "--tablespace-mapping: the backup has no tablespace in {}, only in {known:?}",
+            old.display()
+        );
+    }
+    Ok(())
+}
+
+/// Moves the mapped tablespaces of a stopped server. Returns where each tablespace lies.
+pub(super) fn apply(data: &Path, mappings: &[Mapping]) -> anyhow::Result<Vec<String>> {
+    check(mappings)?;
+    let mut notes = Vec::new();
+    for (oid, old) in original_locations(data)? {
+        let inside = data.join(format!("pg_tblspc/{oid}"));
+        if inside.symlink_metadata().is_ok_and(|about| about.is_dir()) {
+            let new = mappings.iter().find(|mapping| mapping.old == old).map(|mapping| &mapping.new);
+            new.map(|new| move_out(&inside, new).with_context(|| format!("cannot move a tablespace to {}", new.display())))
+                .transpose()?;
+            let now = new.map_or_else(|| format!("pg_tblspc/{oid} of the data directory"), |new| new.display().to_string());
+            notes.push(format!("the tablespace from {} now lies in {now}", old.display()));
+        }
+    }
+    Ok(notes)
+}
+
+fn move_out(inside: &Path, new: &Path) -> anyhow::Result<()> {
+    for entry in fs::read_dir(inside)? {
+        // It crosses file systems, and keeps owners and modes.
+        let moved = Command::new("mv").arg("--").arg(entry?.path()).arg(new).output()?;
+        ensure!(moved.status.success(), "{}", String::from_utf8_lossy(&moved.stderr).trim());
+    }
+    let owner = fs::metadata(inside)?;
+    chown(new, Some(owner.uid()), Some(owner.gid()))?;
+    rustix::fs::syncfs(fs::File::open(new)?)?;
+    fs::remove_dir(inside)?;
+    symlink(new, inside)?;
+    Ok(fs::File::open(inside.with_file_name(""))?.sync_all()?)
+}

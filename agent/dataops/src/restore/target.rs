@@ -1,0 +1,269 @@
+//! Where the database is restored to: looked at before anything is copied, and empty again when it fails.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use regent_archive::Log;
+use regent_core::versions::Version;
+use regent_core::{EngineKind, MemberId};
+use regent_engine::Secret;
+use regent_engine::alone::Handover;
+use regent_node::config::Config;
+use regent_node::server::temporary::TemporaryServer;
+use regent_supervisor::protocol::{Ask, Done, Job, Tool};
+use regent_sys::file::with_suffix;
+
+use super::plan::RestorePlan;
+use super::replay::{self, Interrupted, Restored};
+use super::rollback::{RollbackData, remove};
+use super::tablespace_mapping::Mapping;
+use super::{Args, drill, rollback, tablespace_mapping};
+use crate::free_space::Room;
+use crate::progress::ProgressReport;
+
+/// Small requests.
+const SHORT: Duration = Duration::from_secs(60);
+/// Removing what may be a whole database.
+const REMOVE: Duration = Duration::from_secs(3600);
+/// Beside the data and their log: what a replay writes itself.
+const SPARE: u64 = 256 << 20;
+
+/// A data directory that can take a restore.
+pub(super) struct Target {
+    data: PathBuf,
+    log: PathBuf,
+    /// What is set aside for it.
+    aside: Option<RollbackData>,
+    /// Where a database serves beside it.
+    room: Option<Room>,
+    hold_events: bool,
+    mappings: Vec<Mapping>,
+}
+
+/// Refuses what cannot work, before anything is changed.
+///
+/// # Errors
+/// The member is none of the first, or belongs to a cluster; the data directory is not empty, or its volume has no room.
+pub(super) async fn examine(config: &Config, choice: &RestorePlan, args: &Args) -> anyhow::Result<Target> {
+    let database = config.database.as_ref().context("a witness has no database: restore on another member")?;
+    ensure!(
+        config.is_first(),
+        "{} is none of the first `members`: restore on one of those, the others copy from it",
+        config.member.name
+    );
+    let data = database.data_dir.clone();
+    let aside = if args.in_place {
+        rollback::see_all_stopped(config).await?;
+        Some(RollbackData::of(config)?)
+    } else {
+        let (directory, data) = (&config.directory, data.display());
+        let remedy = "--in-place sets aside what is there";
+        ensure!(is_unused(directory)?, "this member belongs to a cluster ({} is not empty): {remedy}", directory.display());
+        // Left by a restore or a first start that was interrupted: it counts as empty.
+        let unfinished = with_suffix(&database.data_dir, ".unfinished").exists();
+        ensure!(is_empty(&database.data_dir)? || unfinished, "{data} is not empty: {remedy}");
+        None
+    };
+    see_room(&Room::of(&data, &[])?, choice)?;
+    let (hold_events, mappings) = (args.hold_events, args.tablespace_mapping.clone());
+    ensure!(mappings.is_empty() || config.engine == EngineKind::Postgres, "--tablespace-mapping is for PostgreSQL only");
+    tablespace_mapping::check(&mappings)?;
+    Ok(Target { log: with_suffix(&data, ".log"), data, aside, room: None, hold_events, mappings })
+}
+
+/// Refuses a volume without room for the database that is restored.
+pub(super) fn see_room(room: &Room, choice: &RestorePlan) -> anyhow::Result<()> {
+    room.see(choice.base.manifest.bytes + choice.log() + SPARE)
+}
+
+// === impl Target ===
+
+impl Target {
+    /// A directory that nobody else uses, while the member's own database serves.
+    pub(super) fn scratch(data: &Path, room: Room) -> Self {
+        Self {
+            data: data.to_owned(),
+            log: with_suffix(data, ".log"),
+            aside: None,
+            room: Some(room),
+            hold_events: false,
+            mappings: Vec::new(),
+        }
+    }
+
+    /// Restores, and returns what the server holds then; it is stopped.
+    ///
+    /// # Errors
+    /// What failed, or is missing. The data directory is empty then.
+    pub(super) async fn restore(
+        self,
+        config: &Config,
+        me: MemberId,
+        choice: &RestorePlan,
+        made: &Secret,
+    ) -> anyhow::Result<Restored> {
+        let server = TemporaryServer::open(config, me, &self.data, "r").await?;
+        check_version(config, &server, &choice.base.manifest.server_version).await?;
+        if let Some(alone) = server.engine().alone() {
+            alone.place(server.host(), true).await?;
+        }
+        remove(&self.log)?;
+        if let Some(aside) = &self.aside {
+            aside.set()?;
+        }
+        let begun = server.host().ask(Ask::Run(Job::BeginData), REMOVE).await;
+        let restored = match begun {
+            Ok(_) => self.fill(config, &server, choice, made).await,
+            Err(error) => Err(error.into()),
+        };
+        let left = remove(&self.log);
+        let settled = settle(&server, restored.is_ok()).await;
+        let closed = server.close().await;
+        // Whatever else failed: a member that had a database has it again.
+        if let (Err(error), Some(aside)) = (&restored, &self.aside) {
+            aside.put_back().with_context(|| format!("{error:#}; --undo puts back what was there before, which failed now"))?;
+        }
+        let held = restored?;
+        settled?;
+        closed?;
+        left.map(|()| held)
+    }
+
+    async fn fill(
+        &self,
+        config: &Config,
+        server: &TemporaryServer,
+        choice: &RestorePlan,
+        made: &Secret,
+    ) -> anyhow::Result<Restored> {
+        let began = Instant::now();
+        let (log, handover) = recorded(config, choice, began, self.download(choice).await).await?;
+        tablespace_mapping::check_known(&self.data, &self.mappings)?;
+        if let Some(alone) = server.engine().alone() {
+            alone.place(server.host(), false).await?;
+        }
+        let handover = Handover {
+            hold_events: self.hold_events,
+            invalid_in_base: Some(choice.base.manifest.invalid_databases.clone()),
+            ..handover
+        };
+        let replayed = replay::run(server, &choice.plan.position, &log, (made, choice.above), (Interrupted::Anew, &handover));
+        let mut restored = recorded(config, choice, began, self.guard(Box::pin(replayed)).await).await?;
+        restored.notes.extend(tablespace_mapping::apply(&self.data, &self.mappings)?);
+        Ok(restored)
+    }
+
+    /// Puts the base backup and the log where the server reads them.
+    async fn download(&self, choice: &RestorePlan) -> anyhow::Result<(Log, Handover)> {
+        let RestorePlan { place, plan, .. } = choice;
+        let teller = ProgressReport::new("bringing the backup back");
+        let told = |progress| teller.tell(progress);
+        let fetched = async { place.fetch_base(&plan.base, &self.data, &told).await.map_err(anyhow::Error::from) };
+        let manifest = self.guard(Box::pin(fetched)).await?;
+        teller.done(&format!("{} MiB", manifest.bytes >> 20));
+        let teller = ProgressReport::new("bringing the log back");
+        let told = |progress| teller.tell(progress);
+        let fetched = async { place.fetch_log(plan, &self.log, &told).await.map_err(anyhow::Error::from) };
+        let log = self.guard(Box::pin(fetched)).await?;
+        teller.done(&format!("files: {}", log.files.len()));
+        let handover = replay::lay(&log, &self.data).await?;
+        Ok((log, handover))
+    }
+
+    /// A database that serves on the same volume comes first.
+    async fn guard<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        match &self.room {
+            Some(room) => room.guard(work).await,
+            None => work.await,
+        }
+    }
+}
+
+/// A backup that fails to restore must not go on counting as restorable.
+async fn recorded<T>(config: &Config, choice: &RestorePlan, began: Instant, result: anyhow::Result<T>) -> anyhow::Result<T> {
+    // A wrong request says nothing about the backups.
+    if let Err(error) = &result
+        && !matches!(error.downcast_ref(), Some(regent_archive::Error::Invalid(_)))
+    {
+        drill::record_failure(&choice.place, drill::outcome(config, choice, began.elapsed()), error).await;
+    }
+    result
+}
+
+/// The data directory is whole, or it is empty again: what a restore that failed has left is worth nothing, and takes room.
+async fn settle(server: &TemporaryServer, is_whole: bool) -> anyhow::Result<()> {
+    if !is_whole {
+        let _killed = server.host().ask(Ask::Kill, SHORT).await;
+        server.host().ask(Ask::Run(Job::BeginData), REMOVE).await?;
+    }
+    server.host().ask(Ask::Run(Job::EndData), SHORT).await?;
+    Ok(())
+}
+
+/// A server reads no newer data than it knows, and other series' only in part: found out before hours of copying.
+pub(super) async fn check_version(config: &Config, server: &TemporaryServer, theirs: &str) -> anyhow::Result<()> {
+    let engine = server.engine().kind();
+    let tool = match engine {
+        EngineKind::Postgres => Tool::PgControldata,
+        EngineKind::Mysql => Tool::Mysqld,
+        EngineKind::Mariadb => Tool::Mariadbd,
+    };
+    let job = Job::Tool {
+        tool,
+        args: vec!["--version".to_owned()],
+        env: Vec::new(),
+        secrets: Vec::new(),
+        stdout: None,
+        stdin: None,
+        timeout_ms: 20_000,
+    };
+    let said = match server.host().ask(Ask::Run(job), SHORT).await? {
+        Done::JobDone { code: 0, tail } => tail,
+        other => bail!("the server's program does not tell its version: {other:?}"),
+    };
+    compare_versions(config, &said, theirs)
+}
+
+/// The same for a dry run, which starts no supervisor.
+pub(super) fn check_program(config: &Config, theirs: &str) -> anyhow::Result<()> {
+    let found = config.supervisor.as_ref().and_then(|supervisor| Some((supervisor.root.as_deref(), supervisor.command.first()?)));
+    let (root, program) = found.context("`supervisor.command` is needed, for example [mysqld]")?;
+    let said = crate::server_version::ask_version(root, program).map_err(|why| anyhow::anyhow!("{program} --version: {why}"))?;
+    compare_versions(config, &said, theirs)
+}
+
+fn compare_versions(config: &Config, said: &str, theirs: &str) -> anyhow::Result<()> {
+    let engine = config.engine;
+    let (Some(ours), Some(backed_up)) = (Version::of(said), Version::of(theirs)) else { return Ok(()) };
+    if engine == EngineKind::Postgres && crate::postgres_binaries::is_carried(config, &backed_up.0.to_string()) {
+        return Ok(());
+    }
+    ensure!(
+        !ours.outruns(backed_up, engine) && !backed_up.outruns(ours, engine),
+        "the backup is of {engine} {}, and the server here is {}: install that series for the restore, and upgrade afterwards",
+        backed_up.shown(engine),
+        ours.shown(engine)
+    );
+    Ok(())
+}
+
+/// What lies in an agent's directory before it belongs to a cluster.
+const BEFORE: [&str; 6] = ["lost+found", "namespace", "founding", "archive.lock", "backup.json", "exchange"];
+
+fn is_unused(dir: &Path) -> anyhow::Result<bool> {
+    holds_only(dir, &BEFORE)
+}
+
+fn is_empty(dir: &Path) -> anyhow::Result<bool> {
+    holds_only(dir, &[])
+}
+
+fn holds_only(dir: &Path, names: &[&str]) -> anyhow::Result<bool> {
+    let is_named = |name: std::ffi::OsString| name.to_str().is_some_and(|name| names.contains(&name));
+    match std::fs::read_dir(dir) {
+        Ok(mut entries) => Ok(entries.all(|entry| entry.is_ok_and(|entry| is_named(entry.file_name())))),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(true),
+        Err(error) => Err(error).with_context(|| format!("cannot read {}", dir.display())),
+    }
+}

@@ -1,0 +1,55 @@
+//! A whole backup, restored beside the live data for one piece of work.
+
+use anyhow::Context as _;
+use regent_core::MemberId;
+use regent_engine::Secret;
+use regent_node::config::Config;
+use regent_node::server::temporary::TemporaryServer;
+use regent_sys::file::with_suffix;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::plan::RestorePlan;
+use super::target::{Target, see_room};
+use crate::backup::base::modest;
+use crate::scratch;
+
+#[derive(Debug, thiserror::Error)]
+#[error("cancelled by a signal")]
+pub(super) struct Cancelled;
+
+/// Restores into the scratch directory with this `end`, and runs `work` on a server there. Removes the copy whatever happens.
+pub(super) async fn with_restored<T>(
+    (config, me): (&Config, MemberId),
+    end: &str,
+    (choice, made): (&RestorePlan, &Secret),
+    work: impl AsyncFnOnce(&TemporaryServer) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let (config, (copy, room)) = (&modest(config), scratch::place(config, end)?);
+    let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
+    let remove = async || {
+        let server = TemporaryServer::open(config, me, &copy, "o").await?;
+        super::rollback::remove(&with_suffix(&copy, ".log"))?;
+        scratch::remove(server, &copy, data).await
+    };
+    // What an earlier run has left.
+    remove().await?;
+    see_room(&room, choice)?;
+    let done = cancellable(Box::pin(async {
+        Target::scratch(&copy, room.clone()).restore(config, me, choice, made).await?;
+        let server = TemporaryServer::open(config, me, &copy, "o").await?;
+        server.start().await?;
+        room.guard(work(&server)).await
+    }));
+    let (done, removed) = (done.await, remove().await);
+    done.and_then(|done| removed.map(|()| done))
+}
+
+async fn cancellable<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    tokio::select! {
+        biased;
+        _ = interrupt.recv() => Err(Cancelled.into()),
+        _ = terminate.recv() => Err(Cancelled.into()),
+        done = work => done,
+    }
+}

@@ -1,0 +1,133 @@
+//! The programs that the member's server runs, against the server whose data they get: another series would change them for good.
+
+use std::path::Path;
+use std::process::Command;
+
+use regent_core::EngineKind;
+use regent_core::versions::{self, Version};
+use regent_engine::{Finding, Heritage};
+use regent_node::config::Config;
+
+/// What the members get of the old server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Gets {
+    /// Its files, as they are.
+    Files,
+    /// Files where it gives them, else a dump.
+    Copy,
+    /// Definitions and rows, by logical replication.
+    Rows,
+}
+
+/// Nothing is said where the old server did not tell its version.
+pub(crate) fn compare(config: &Config, old: &Heritage, gets: Gets) -> Vec<Finding> {
+    let Some(supervisor) = config.supervisor.as_ref().filter(|supervisor| !supervisor.command.is_empty()) else {
+        return vec![Finding::refuse(
+            "the settings do not say which program the server is",
+            "add `command` to `supervisor`, for example [mysqld], and `user` where the server has its own",
+        )];
+    };
+    let program = &supervisor.command[0];
+    match ask_version(supervisor.root.as_deref(), program) {
+        Ok(said) => judge(config.engine, program, &said, old, gets),
+        Err(why) => vec![missing(program, &why)],
+    }
+}
+
+/// What `program --version` prints, or why it failed.
+pub(crate) fn ask_version(root: Option<&Path>, program: &str) -> Result<String, String> {
+    let mut command = Command::new(if root.is_some() { "chroot" } else { program });
+    command.args(root.iter().flat_map(|root| [root.as_os_str(), program.as_ref()]));
+    let output = command.arg("--version").output().map_err(|error| error.to_string())?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+fn missing(program: &str, why: &str) -> Finding {
+    Finding::refuse(format!("{program} --version: {why}"), "install the server's package, or correct `supervisor.command`")
+}
+
+fn judge(engine: EngineKind, program: &str, said: &str, heritage: &Heritage, gets: Gets) -> Vec<Finding> {
+    let verdict = versions::judge(engine, said);
+    let refuses = verdict.refuses(true);
+    let mut all = Vec::new();
+    if !verdict.message.is_empty() {
+        all.push(Finding { refuses, what: verdict.message, remedy: String::new() });
+    }
+    let (Some(new), Some(old)) = (Version::of(said), Version::of(&heritage.version)) else { return all };
+    let fits = match gets {
+        Gets::Files => !new.outruns(old, engine) && !old.outruns(new, engine),
+        Gets::Copy => new.reads_dump_of(old, engine),
+        Gets::Rows => !old.outruns(new, engine),
+    };
+    // MySQL alone minds the last number.
+    if !fits || (engine == EngineKind::Mysql && new < old) {
+        all.push(Finding::refuse(
+            format!("the old server is {}, {program} is {}", old.shown(engine), new.shown(engine)),
+            match (gets, engine) {
+                (Gets::Copy, EngineKind::Mariadb) | (Gets::Rows, _) => "install the same series, or a later one",
+                (Gets::Copy, EngineKind::Postgres) if new > old => {
+                    "install the same version, or say `logical: true` in `move_in`"
+                }
+                (Gets::Copy, EngineKind::Mysql) => "install the same series, or the next one with long-term support",
+                _ => "install the same version; or upgrade the old server first, as its manual says",
+            },
+        ));
+    } else if !new.clones(old) || heritage.is_dumped {
+        all.extend(heritage.of_a_dump.iter().cloned());
+    } else if !heritage.gives_clones {
+        let told = |finding: &Finding| {
+            Finding::tell(
+                format!("if it cannot load the plugin clone, this is refused: {}", finding.what),
+                finding.remedy.clone(),
+            )
+        };
+        all.extend(heritage.of_a_dump.iter().map(told));
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused(engine: EngineKind, said: &str, old: &str) -> bool {
+        judge(engine, "mysqld", said, &of(old), Gets::Files).iter().any(|finding| finding.refuses)
+    }
+
+    fn of(version: &str) -> Heritage {
+        Heritage { version: version.to_owned(), ..Heritage::default() }
+    }
+
+    #[test]
+    fn programs_of_another_series_are_refused_and_later_releases_are_good() {
+        let mysql = |said: &str, old: &str| refused(EngineKind::Mysql, &format!("/usr/sbin/mysqld  Ver {said} for Linux"), old);
+        assert!(mysql("9.7.0", "8.4.2") && mysql("8.4.2", "9.7.0") && mysql("8.4.2", "8.4.5"));
+        assert!(!mysql("8.4.5", "8.4.2") && !mysql("8.4.2", "8.4.2") && !mysql("8.4.2", ""));
+        let postgres = |said: &str, old: &str| refused(EngineKind::Postgres, &format!("postgres (PostgreSQL) {said}"), old);
+        assert!(postgres("17.2", "15.13 (Debian 15.13-0+deb12u1)") && !postgres("15.10", "15.13"));
+    }
+
+    #[test]
+    fn members_of_a_later_series_read_a_dump_and_never_its_files() {
+        let mariadb = |said: &str, gets| {
+            let all = judge(EngineKind::Mariadb, "mariadbd", said, &of("10.11.14-MariaDB"), gets);
+            all.iter().any(|finding| finding.refuses)
+        };
+        assert!(!mariadb("mariadbd  Ver 11.8.9-MariaDB", Gets::Copy) && mariadb("mariadbd  Ver 11.8.9-MariaDB", Gets::Files));
+        assert!(mariadb("mariadbd  Ver 10.10.7-MariaDB", Gets::Copy));
+        let mysql = |said: &str, gives_clones| {
+            let of_a_dump = vec![Finding::refuse("columns of type FLOAT", "")];
+            let old = Heritage { of_a_dump, gives_clones, ..of("8.4.5") };
+            judge(EngineKind::Mysql, "mysqld", said, &old, Gets::Copy).iter().map(|finding| finding.refuses).collect::<Vec<_>>()
+        };
+        assert_eq!(mysql("mysqld  Ver 8.4.5", true), Vec::<bool>::new(), "a clone rounds nothing");
+        assert_eq!(mysql("mysqld  Ver 8.4.5", false), [false], "it may lack the plugin");
+        assert_eq!(mysql("mysqld  Ver 9.7.0", true), [true]);
+    }
+
+    #[test]
+    fn another_engines_program_is_refused() {
+        assert!(refused(EngineKind::Mysql, "mariadbd  Ver 10.11.14-MariaDB for debian-linux-gnu", ""));
+    }
+}

@@ -1,0 +1,215 @@
+//! `regent upgrade`: PostgreSQL's data come to another major version.
+//!
+//! ```text
+//!   --rehearse   this member's server, which serves on ─ copy ─┐
+//!                                                              ├─► old programs: leaves its history ─► new ones: pg_upgrade, start, look ─► times
+//!   all stopped  the data directory ─ copy ────────────────────┘                                         └─► in place; the old one is kept
+//! ```
+//!
+//! What there was is never changed: the tool works on a copy. Whoever was not asked about the last writes keeps its data: the other members
+//! know which epoch the upgraded one has served last.
+
+mod incremental_copy;
+mod running;
+mod work;
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use anyhow::{Context as _, bail, ensure};
+use regent_archive::Agent;
+use regent_core::member::Record;
+use regent_core::settings::Durability;
+use regent_core::{EngineKind, MemberId};
+use regent_node::config::Config;
+use regent_node::server::temporary::TemporaryServer;
+use regent_node::state::record::RecordFile;
+use regent_sys::file::with_suffix;
+pub(crate) use running::{forget, running};
+use work::Work;
+
+use crate::postgres_binaries::Programs;
+use crate::restore::{RollbackData, see_all_stopped, see_stopped};
+
+// What `regent upgrade` is told.
+#[derive(clap::Args)]
+pub struct Args {
+    /// The settings file of this member.
+    #[arg(long, env = "REGENT_CONFIG")]
+    config: PathBuf,
+    #[command(flatten)]
+    wish: Wish,
+    /// Only on a copy of this member's data, while everything goes on: says what cannot work, and how long it takes.
+    #[arg(long, requires = "to")]
+    rehearse: bool,
+}
+
+#[derive(clap::Args)]
+#[group(required = true, multiple = false)]
+struct Wish {
+    /// Folder of the new version's programs, as /usr/lib/postgresql/18/bin. Regent must be stopped on all members.
+    #[arg(long, value_name = "DIR")]
+    to: Option<PathBuf>,
+    /// Afterwards on each of the other members, with the number that was printed: its data are kept aside, and it copies the new ones.
+    #[arg(long, value_name = "EPOCH")]
+    follow: Option<u64>,
+    /// Everything is as it should be: remove what was kept on this member.
+    #[arg(long)]
+    done: bool,
+    /// Take it back: what was kept on this member comes back. Regent must be stopped on all members.
+    #[arg(long)]
+    undo: bool,
+}
+
+/// Runs the command.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let config = Config::load(&args.config)?;
+    ensure!(
+        config.engine == EngineKind::Postgres,
+        "{} takes the data of an older series as they are: upgrade its servers one after the other, the primary last",
+        config.engine
+    );
+    crate::command::block_on(async {
+        match &args.wish {
+            Wish { to: Some(folder), .. } => {
+                let programs = Programs::find(&config, folder)?;
+                let me = own_id(&config)?;
+                if args.rehearse { rehearse(&config, me, &programs).await } else { upgrade(&config, me, &programs).await }
+            }
+            Wish { follow: Some(epoch), .. } => follow(&config, *epoch).await,
+            Wish { done, .. } => crate::restore::end(&config, *done).await,
+        }
+    })
+}
+
+async fn rehearse(config: &Config, me: MemberId, programs: &Programs) -> anyhow::Result<()> {
+    RollbackData::of(config)?;
+    let live = Agent::new(config.listen.host, config.listen.api)?.settings().await?;
+    see_durability(config, live.durability, live.required_acks)?;
+    let work = Work::new(config, me, programs)?;
+    let begun = Instant::now();
+    let done = async {
+        work.copy_of_server().await?;
+        let copied = begun.elapsed();
+        work.upgrade(true).await?;
+        anyhow::Ok(copied)
+    };
+    let done = done.await;
+    work.clear()?;
+    let copied = done.context("the rehearsal has failed, and nothing was changed")?;
+    let upgraded = begun.elapsed().saturating_sub(copied);
+    println!(
+        "The data can be upgraded. That took {:.1} s here, after a copy of {:.1} s; copying a stopped server's files takes less.",
+        upgraded.as_secs_f64(),
+        copied.as_secs_f64()
+    );
+    Ok(())
+}
+
+async fn upgrade(config: &Config, me: MemberId, programs: &Programs) -> anyhow::Result<()> {
+    ensure!(
+        config.is_first(),
+        "{} is none of the first `members`: have one of those be primary, and upgrade there",
+        config.member.name
+    );
+    see_all_stopped(config).await?;
+    let aside = RollbackData::of(config)?;
+    let record = RecordFile::new(&config.directory, &config.cluster, me.0).read().map_err(anyhow::Error::msg)?;
+    let epoch = last_epoch(&record)?;
+    see_settings(config, me).await?;
+    let work = Work::new(config, me, programs)?;
+    // Whoever has the supervisor's lock is alone with the data.
+    let alone = TemporaryServer::open(config, me, work.data(), "a").await.context("stop Regent on this member first")?;
+    let begun = Instant::now();
+    let done = async {
+        work.copy_of_files()?;
+        work.upgrade(false).await
+    };
+    if let Err(error) = done.await {
+        work.clear()?;
+        return Err(error.context("the data are as they were"));
+    }
+    aside.set()?;
+    if let Err(error) = work.put(work.data()) {
+        aside.put_back()?;
+        return Err(error);
+    }
+    alone.close().await?;
+    work.clear()?;
+    println!(
+        "Upgraded in {:.1} s. The old data are kept in {}.",
+        begun.elapsed().as_secs_f64(),
+        with_suffix(work.data(), ".before").display()
+    );
+    println!("1. On all members, in the settings file: supervisor.command: [{}]", programs.new.join("postgres").display());
+    println!("2. On each of the others: regent upgrade --config … --follow {epoch}");
+    println!("3. Start Regent on this member, then on the others: they copy.");
+    println!(
+        "4. Look at the data. Good: regent upgrade --config … --done on each. Not good: stop all, --undo on each, the old command, start all."
+    );
+    println!("5. In each database: ANALYZE");
+    Ok(())
+}
+
+/// Whoever has joined has no id in the settings, or an old one.
+fn own_id(config: &Config) -> anyhow::Result<MemberId> {
+    let taken = regent_consensus::Identity::read(&config.directory.join("raft"))?.filter(|identity| identity.admitted);
+    Ok(taken.map(|identity| identity.member).or_else(|| config.written_id()).unwrap_or(MemberId(1)))
+}
+
+/// The epoch that this member has served, if nobody has served after it, as far as it knows.
+fn last_epoch(record: &Record) -> anyhow::Result<u64> {
+    match record.appointed {
+        Some((epoch, _)) if epoch == record.newest => Ok(epoch.0),
+        _ => bail!(
+            "another member was primary last (epoch {}), and its data have everything: upgrade there; or start all, and have this one be primary",
+            record.newest.0
+        ),
+    }
+}
+
+/// The new cluster is founded by the file: what people have changed since must stand there, and nobody may serve beside it.
+async fn see_settings(config: &Config, me: MemberId) -> anyhow::Result<()> {
+    let known = regent_consensus::last_state(&config.directory.join("raft"), me, &config.cluster).await?;
+    see_durability(config, known.settings.durability, known.settings.required_acks)?;
+    let others = known.members.iter().filter(|(id, _)| **id != me);
+    see_stopped(others.map(|(_, other)| (other.name.as_str(), other.api_address.as_str()))).await
+}
+
+fn see_durability(config: &Config, durability: Durability, required_acks: u32) -> anyhow::Result<()> {
+    ensure!(
+        (durability, required_acks) == (config.settings.durability, config.settings.required_acks),
+        "the new cluster begins with the file's `settings`: write there on all members what counted last: durability {durability:?}, required_acks {required_acks}"
+    );
+    Ok(())
+}
+
+async fn follow(config: &Config, epoch: u64) -> anyhow::Result<()> {
+    let me = own_id(config)?;
+    let record = RecordFile::new(&config.directory, &config.cluster, me.0).read().map_err(anyhow::Error::msg)?;
+    ensure!(
+        record.newest.0 <= epoch,
+        "somebody was primary after the member that was upgraded (epoch {}, not {epoch}): take that back there by --undo, and upgrade on the one that was primary last",
+        record.newest.0
+    );
+    crate::restore::follow(config).await
+}
+
+#[cfg(test)]
+mod tests {
+    use regent_core::{Epoch, Nonce};
+
+    use super::*;
+
+    #[test]
+    fn only_whoever_served_last_has_everything() {
+        let record = |newest, served: Option<u64>| Record {
+            newest: Epoch(newest),
+            appointed: served.map(|epoch| (Epoch(epoch), Nonce(1))),
+            ..Record::default()
+        };
+        assert_eq!(last_epoch(&record(7, Some(7))).ok(), Some(7));
+        assert!(last_epoch(&record(8, Some(7))).is_err_and(|error| error.to_string().contains("epoch 8")));
+        assert!(last_epoch(&record(3, None)).is_err());
+    }
+}

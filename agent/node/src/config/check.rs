@@ -1,0 +1,95 @@
+//! What cannot work, each in one message that names the thing and the remedy.
+
+use std::collections::BTreeSet;
+
+use regent_core::EngineKind;
+
+use super::{Config, Me};
+
+// === impl Config ===
+
+impl Config {
+    /// Refuses what cannot work, in one message that names the thing and the remedy. [`Config::load`] has done it; whoever
+    /// builds settings in code does it before they are used.
+    pub fn check(&self) -> Result<(), String> {
+        self.settings.check().map_err(|error| format!("settings: {error}"))?;
+        if self.settings.max_backlog_ms > 0 && self.engine == EngineKind::Postgres {
+            return Err(format!("settings: {}", regent_core::settings::NO_BRAKE));
+        }
+        if !(0.0..=50.0).contains(&self.verify_percent) {
+            return Err(format!("verify_percent: {} is no share from 0 (off) to 50", self.verify_percent));
+        }
+        if self.tell_client_addresses && self.engine != EngineKind::Mariadb {
+            return Err(format!("tell_client_addresses: {} takes no client's address from a router: remove it", self.engine));
+        }
+        let (mut ids, mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        for member in &self.members {
+            if member.id == 0 {
+                return Err("members: ids begin at 1".to_owned());
+            }
+            if !ids.insert(member.id) {
+                return Err(format!("members: id {} is there twice; every member needs its own", member.id));
+            }
+            if !names.insert(member.name.as_str()) {
+                return Err(format!("members: name {} is there twice", member.name));
+            }
+            for address in [&member.peer, &member.api, &member.database] {
+                if !address.is_empty() && !addresses.insert(address.as_str()) {
+                    return Err(format!("members: address {address} is there twice"));
+                }
+            }
+            if member.database.is_empty() && !member.witness {
+                return Err(format!("members: {} needs `database: host:port`, or `witness: true`", member.name));
+            }
+        }
+        self.check_own(&ids)?;
+        self.backup.as_ref().map_or(Ok(()), |backup| backup.check(&self.cluster))?;
+        self.move_in.as_ref().map_or(Ok(()), |move_in| move_in.check(self.engine, &self.members))?;
+        if !self.witness && (self.database.is_none() || self.supervisor.is_none()) {
+            return Err("a member that is no witness needs `database` and `supervisor`".to_owned());
+        }
+        Ok(())
+    }
+
+    /// This member's own entry, or what stands for it.
+    fn check_own(&self, ids: &BTreeSet<u64>) -> Result<(), String> {
+        let Me { id, name, peer, api, database } = &self.member;
+        if name.is_empty() {
+            return Err("member: give it a name".to_owned());
+        }
+        if self.join.iter().any(|address| !has_port(address)) {
+            return Err("join: each entry is host:port, where an agent of the cluster listens for agents".to_owned());
+        }
+        if let Some(me) = self.own_entry() {
+            if me.name != *name {
+                return Err(format!("member: id {} is called {} among the members, not {name}", me.id, me.name));
+            }
+            if me.witness != self.witness {
+                return Err(format!("witness: {} here, {} among the members", self.witness, me.witness));
+            }
+            return Ok(());
+        }
+        if let Some(id) = id.filter(|_| !ids.is_empty()) {
+            return Err(format!("member: id {id} is not among the members"));
+        }
+        if self.join.is_empty() {
+            return Err("give `members` with this member among them, or `join` with addresses of a cluster's agents".to_owned());
+        }
+        if *id == Some(0) {
+            return Err("member: ids begin at 1; leave it out, and the leader assigns one".to_owned());
+        }
+        for (key, address) in [("peer", peer), ("api", api)] {
+            if !address.as_deref().is_some_and(has_port) {
+                return Err(format!("member: {key}: host:port is needed, where the other members reach this one"));
+            }
+        }
+        if !self.witness && !database.as_deref().is_some_and(has_port) {
+            return Err("member: database: host:port is needed, or `witness: true`".to_owned());
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn has_port(address: &str) -> bool {
+    address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0))
+}

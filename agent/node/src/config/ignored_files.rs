@@ -1,0 +1,123 @@
+//! Configuration files that a machine has for its server, and that no server of Regent's reads. People change them all the same.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use regent_core::EngineKind;
+use regent_core::server_settings::{check, plain_name};
+
+use super::Config;
+
+/// Where packages put them; `*` stands for any beginning of a name.
+const FAMILY: [&str; 6] = [
+    "etc/my.cnf",
+    "etc/my.cnf.d/*.cnf",
+    "etc/mysql/my.cnf",
+    "etc/mysql/conf.d/*.cnf",
+    "etc/mysql/mysql.conf.d/*.cnf",
+    "etc/mysql/mariadb.conf.d/*.cnf",
+];
+const POSTGRES: [&str; 2] = ["etc/postgresql/*/*/postgresql.conf", "etc/postgresql/*/*/conf.d/*.conf"];
+
+/// Of the packages' own places, or other files.
+const NO_MATTER: [&str; 8] = [
+    "basedir",
+    "character_sets_dir",
+    "include",
+    "include_dir",
+    "include_if_exists",
+    "lc_messages_dir",
+    "plugin_dir",
+    "stats_temp_directory",
+];
+
+/// Which settings stand in such files and not in the agent's own, in a line for people. Regent's own are left out.
+pub fn settings(config: &Config) -> Option<String> {
+    let database = config.database.as_ref()?;
+    let root = config.supervisor.as_ref().and_then(|supervisor| supervisor.root.clone()).unwrap_or_else(|| "/".into());
+    let given: BTreeSet<String> = database.server_settings.keys().map(|name| plain_name(name)).collect();
+    let places: &[&str] = if config.engine == EngineKind::Postgres { &POSTGRES } else { &FAMILY };
+    let found: Vec<String> = places
+        .iter()
+        .flat_map(|place| files(&root, place))
+        .filter_map(|file| {
+            let text = fs::read_to_string(&file).ok()?;
+            let mut names = names(config.engine, &text);
+            names.retain(|name| !given.contains(name));
+            let names: Vec<String> = names.into_iter().collect();
+            (!names.is_empty()).then(|| format!("{} ({})", file.display(), names.join(", ")))
+        })
+        .collect();
+    let remedy = "what should count belongs into `database.server_settings`";
+    (!found.is_empty()).then(|| format!("The server does not read {}: {remedy}", found.join(", ")))
+}
+
+fn files(root: &Path, place: &str) -> Vec<PathBuf> {
+    place.split('/').fold(vec![root.to_owned()], |found, part| match part.strip_prefix('*') {
+        None => found.iter().map(|path| path.join(part)).filter(|path| path.exists()).collect(),
+        Some(end) => found.iter().flat_map(|folder| entries(folder, end)).collect(),
+    })
+}
+
+fn entries(folder: &Path, end: &str) -> Vec<PathBuf> {
+    let all = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut all: Vec<PathBuf> = all.filter(|path| path.to_string_lossy().ends_with(end)).collect();
+    all.sort();
+    all
+}
+
+/// The names that a file gives the server, and that are a user's to give.
+fn names(engine: EngineKind, text: &str) -> BTreeSet<String> {
+    let mut counts = engine == EngineKind::Postgres;
+    let mut names = BTreeSet::new();
+    for line in text.lines().map(str::trim) {
+        if engine != EngineKind::Postgres
+            && let Some(section) = line.strip_prefix('[').and_then(|line| line.split(']').next())
+        {
+            counts = is_the_servers(section);
+            continue;
+        }
+        let name = line.split(|letter: char| letter == '=' || letter == '#' || letter.is_whitespace()).next().unwrap_or_default();
+        let name = plain_name(name);
+        // Comments and `!include` are no names.
+        if counts && !NO_MATTER.contains(&name.as_str()) && check(engine, &name).is_ok() {
+            names.insert(name);
+        }
+    }
+    names
+}
+
+/// `[mysqld]`, `[mariadb-11.8]`; not `[mariadb-dump]`.
+fn is_the_servers(section: &str) -> bool {
+    let section = section.trim();
+    let (program, version) = section.split_once('-').unwrap_or((section, ""));
+    ["mysqld", "server", "mariadb", "mariadbd"].contains(&program) && version.chars().all(|c| c.is_ascii_digit() || c == '.')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_that_people_keep_where_no_server_reads_them_are_named() {
+        let text = "[client]\nport=3306\n[mysqld]\n# old=1\nport = 3306\nmax-connections= 500\nskip-name-resolve\n\
+                    !includedir /etc/mysql/conf.d/\n[mysqldump]\nquick\n[mariadb-11.8]\nsql_mode=ANSI # as ever\n";
+        let found = |engine| names(engine, text).into_iter().collect::<Vec<_>>().join(" ");
+        assert_eq!(found(EngineKind::Mysql), "max_connections skip_name_resolve sql_mode");
+        let text = "#fsync = off\nwork_mem 8MB\nport = 5432\ninclude_dir 'conf.d'\n";
+        assert_eq!(names(EngineKind::Postgres, text).into_iter().collect::<Vec<_>>(), ["work_mem"]);
+    }
+
+    #[test]
+    fn files_are_found_wherever_packages_put_them() {
+        let root = tempfile::tempdir().expect("a directory");
+        let folder = root.path().join("etc/postgresql/17/main/conf.d");
+        fs::create_dir_all(&folder).expect("a folder");
+        for name in ["mine.conf", "mine.old"] {
+            fs::write(folder.join(name), "").expect("a file");
+        }
+        let found: Vec<PathBuf> = POSTGRES.iter().flat_map(|place| files(root.path(), place)).collect();
+        assert_eq!(found, [folder.join("mine.conf")]);
+    }
+}

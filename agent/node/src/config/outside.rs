@@ -1,0 +1,124 @@
+//! A server or another cluster outside, from which this one receives until it takes over.
+
+use std::path::PathBuf;
+
+use regent_core::EngineKind;
+use serde::Deserialize;
+
+use super::PeerConfig;
+use super::check::has_port;
+use super::passwords::read_given;
+
+/// The server outside.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MoveIn {
+    /// `host:port`, as all members reach it.
+    #[serde(default)]
+    pub from: String,
+    /// In place of that: another cluster of Regent's, which this one follows through all its failovers.
+    #[serde(default)]
+    pub site: Option<SiteConfig>,
+    /// A person's account on it that may do everything.
+    pub login: String,
+    /// Its password.
+    pub password_file: PathBuf,
+    /// Certificates (PEM) by which its own is verified; without them it is reached by TLS where it speaks that, unverified.
+    #[serde(default)]
+    pub(crate) ca_file: Option<PathBuf>,
+    /// People end its writes themselves before the take-over: Regent looks whether they did, and neither closes nor opens it.
+    #[serde(default)]
+    pub closed_by_hand: bool,
+    /// By logical replication (PostgreSQL): the cluster is founded as any other, and its primary subscribes.
+    #[serde(default)]
+    pub logical: bool,
+}
+
+/// The other site.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SiteConfig {
+    /// `host:port` of its members' API.
+    pub api: Vec<String>,
+    /// A token that its agents take: by it that cluster is closed for writes.
+    pub token_file: PathBuf,
+    /// The CA of its agents (PEM): their API is reached by TLS then, and verified.
+    #[serde(default)]
+    pub(crate) ca_file: Option<PathBuf>,
+}
+
+// === impl MoveIn ===
+
+impl MoveIn {
+    /// Reads the password.
+    pub fn place(&self) -> Result<regent_engine::Place, String> {
+        let address = self.from.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+        // Of another site, whoever serves there.
+        let address = address.or_else(|| self.site.is_some().then_some(("", 0)));
+        let (host, port) = address.ok_or_else(|| format!("move_in.from: '{}' is no host:port", self.from))?;
+        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+        let (login, password) = (self.login.clone(), read_given(&self.password_file)?);
+        let (is_site, closed_by_hand) = (self.site.is_some(), self.closed_by_hand);
+        Ok(regent_engine::Place { host, port, login, password, is_site, closed_by_hand })
+    }
+
+    pub fn anchors(&self) -> Result<Option<String>, String> {
+        let read = |path: &PathBuf| {
+            std::fs::read_to_string(path).map_err(|error| format!("move_in.ca_file: cannot read {}: {error}", path.display()))
+        };
+        self.ca_file.as_ref().map(read).transpose()
+    }
+
+    pub(super) fn check(&self, engine: EngineKind, members: &[PeerConfig]) -> Result<(), String> {
+        if self.logical && (self.site.is_some() || engine != EngineKind::Postgres) {
+            return Err("move_in.logical: it is for one server of PostgreSQL, which `from` names: take it out".to_owned());
+        }
+        if self.closed_by_hand && (self.site.is_some() || engine == EngineKind::Postgres) {
+            let why = if self.site.is_some() {
+                "another site is closed by its agents"
+            } else {
+                "only Regent can tell that nobody writes to a server of PostgreSQL that runs"
+            };
+            return Err(format!("move_in.closed_by_hand: {why}: take it out"));
+        }
+        if let Some(site) = &self.site {
+            let is_near = |api: &String| api.starts_with("127.") || api.starts_with("[::1]:") || api.starts_with("localhost:");
+            return match site.api.iter().find(|api| !has_port(api)) {
+                _ if !self.from.is_empty() => {
+                    Err("move_in: `from` names one server, `site` a cluster: say one of them".to_owned())
+                }
+                None if site.api.is_empty() => Err("move_in.site.api: name the API of each member there, host:port".to_owned()),
+                Some(wrong) => Err(format!("move_in.site.api: '{wrong}' is no host:port")),
+                None if site.ca_file.is_none() && !site.api.iter().all(is_near) => {
+                    Err("move_in.site.ca_file: name the CA of the agents there, or the token would be sent in clear text"
+                        .to_owned())
+                }
+                None => Ok(()),
+            };
+        }
+        if !has_port(&self.from) {
+            return Err(format!("move_in.from: '{}' is no host:port", self.from));
+        }
+        if let Some(member) = members.iter().find(|member| member.database == self.from) {
+            return Err(format!(
+                "move_in.from: {} is the server of {}: name the server that is to be moved, or take `move_in` out once the cluster serves",
+                self.from, member.name
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether the cluster is founded as its replica, and has no primary of its own before the take-over.
+    pub fn is_primary(&self) -> bool {
+        !self.logical
+    }
+
+    /// What people should know, though it is no mistake.
+    pub fn advice(&self) -> Option<&'static str> {
+        // Any but a tunnel's end on this machine was refused.
+        self.site.as_ref().filter(|site| site.ca_file.is_none()).map(|_| {
+            "move_in.site.ca_file is missing, so the token goes there by plain HTTP: a site in pods refuses it, unless the tunnel ends in the pod \
+             itself. Name the CA of the agents there; in pods it is ca.crt of ConfigMap NAME-regent"
+        })
+    }
+}

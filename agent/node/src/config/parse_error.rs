@@ -1,0 +1,62 @@
+//! What is wrong with a settings file that cannot be read, for people: the parser speaks to programmers.
+
+/// Characters that look like a space, or like nothing, and are none: word processors and web pages make them.
+const LOOKALIKES: [char; 7] = ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{feff}'];
+
+/// The words for `error`, which the parser met at `line` (from 1) of `text`.
+pub fn words(text: &str, line: Option<usize>, error: &str) -> String {
+    // The parser stumbles over it there, or one line later.
+    let near = |number: usize| line.is_none_or(|line| number <= line && line <= number + 1);
+    let lookalike = text.lines().enumerate().find_map(|(index, content)| {
+        let found = content.chars().find(|letter| LOOKALIKES.contains(letter))?;
+        near(index + 1).then_some((index + 1, found))
+    });
+    if let Some((line, found)) = lookalike {
+        let code = u32::from(found);
+        return format!("line {line} has a character that only looks like a space (U+{code:04X}): type it anew");
+    }
+    let tab = text.lines().position(|line| line.trim_start_matches(' ').starts_with('\t') && !line.trim().is_empty());
+    if let Some(index) = tab.filter(|index| near(index + 1)) {
+        return format!("line {} begins with a tab: indent it with spaces", index + 1);
+    }
+    if error.contains("null")
+        && let Some((line, key)) = line.and_then(|line| Some((line, key_without_value(text.lines().nth(line - 1)?)?)))
+    {
+        return format!("line {line}: `{key}` has no value: write one, or take the line out");
+    }
+    error.to_owned()
+}
+
+/// `key:` with nothing behind it, or nothing but a comment; in braces the last such key.
+fn key_without_value(line: &str) -> Option<&str> {
+    let line = line.split(" #").next().unwrap_or(line);
+    let mut pieces = line.split([',', '{', '}']).map(str::trim).filter(|piece| !piece.is_empty());
+    let empty = |piece: &str| matches!(piece.split_once(':').map(|(_, value)| value.trim()), Some("" | "~" | "null"));
+    let piece = pieces.rfind(|piece| empty(piece))?;
+    piece.split_once(':').map(|(key, _)| key.trim().trim_start_matches("- "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::words;
+
+    #[test]
+    fn a_space_that_is_none_is_told_with_its_line() {
+        let text = "cluster: demo\nengine:\u{a0}mysql\nmember:\n";
+        assert!(words(text, Some(3), "expected mapping start").starts_with("line 2 has a character"), "{text}");
+        assert_eq!(words(text, Some(9), "unknown field"), "unknown field", "far away it is not the cause");
+    }
+
+    #[test]
+    fn a_key_without_a_value_is_named() {
+        let null = "cannot deserialize null into string; use Option<String>";
+        for (line, key) in [("cluster:", "cluster"), ("  name:   # later", "name"), ("member: { id: 1, name: }", "name")] {
+            assert!(words(line, Some(1), null).contains(&format!("`{key}` has no value")), "{}", words(line, Some(1), null));
+        }
+    }
+
+    #[test]
+    fn a_tab_is_named() {
+        assert!(words("member:\n\tname: m1\n", Some(2), "bad").contains("line 2 begins with a tab"));
+    }
+}

@@ -1,0 +1,38 @@
+//! Files with a password.
+
+use std::path::Path;
+
+use regent_engine::Secret;
+
+/// The first line of a secret file of Regent's own; further ones are former passwords.
+pub(super) fn read_secret(path: &Path) -> Result<Secret, String> {
+    // As it is: accounts may have been made with whatever it begins with.
+    Ok(Secret::in_file(read_password(path)?.lines().next().unwrap_or_default().trim_end(), path))
+}
+
+/// A password that people gave: what its file holds, without the end of its last line, as the images read theirs, and without the
+/// mark (U+FEFF) with which editors of Windows begin a file.
+pub fn read_given(path: &Path) -> Result<Secret, String> {
+    let text = read_password(path)?;
+    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+    let text = text.strip_suffix('\n').map_or(text, |line| line.strip_suffix('\r').unwrap_or(line));
+    // It may be changed, while the agent runs.
+    Ok(Secret::in_file(text, path))
+}
+
+pub(super) fn read_password(path: &Path) -> Result<String, String> {
+    let text = std::fs::read_to_string(path).map_err(|error| {
+        let file = path.display();
+        format!(
+            "cannot read the password file {file}: {error}: correct its path in the settings, or let the agent's user read it"
+        )
+    })?;
+    if text
+        .lines()
+        .next()
+        .is_none_or(|line| line.trim_matches(|letter: char| letter.is_whitespace() || letter == '\u{feff}').is_empty())
+    {
+        return Err(format!("the password file {} is empty: write the password into its first line", path.display()));
+    }
+    Ok(text)
+}

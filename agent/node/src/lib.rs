@@ -1,0 +1,16 @@
+//! What the agent and the commands of a member both need: its configuration, its files and its server.
+
+#![allow(missing_docs, reason = "internal to the `regent` binary")]
+
+pub mod boot;
+pub mod clock;
+pub mod config;
+pub mod disk_reserve;
+pub mod external;
+pub mod logs;
+pub mod pod;
+pub mod ports;
+pub mod random;
+pub mod server;
+pub mod setup;
+pub mod state;

@@ -1,0 +1,63 @@
+//! Log lines: text for people or JSON for machines, on standard error; what is logged can be changed while running.
+
+use std::io::IsTerminal;
+use std::sync::Arc;
+
+use clap::ValueEnum;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
+
+/// Changes what is logged, in the syntax of `RUST_LOG`.
+pub type LogControl = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
+
+/// How log lines look.
+#[derive(Clone, Copy, ValueEnum)]
+pub enum LogFormat {
+    /// For people.
+    Text,
+    /// One JSON object a line.
+    Json,
+}
+
+/// Begins to log.
+pub fn start(format: LogFormat) -> LogControl {
+    let (filter, control) = filter(&std::env::var("RUST_LOG").unwrap_or_else(|_| "info".to_owned()));
+    let lines = fmt::layer().with_writer(std::io::stderr);
+    let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+    let lines = match format {
+        LogFormat::Text => lines.with_target(false).with_ansi(colours).boxed(),
+        LogFormat::Json => lines.json().boxed(),
+    };
+    tracing_subscriber::registry().with(filter).with(lines).init();
+    control
+}
+
+/// What is logged, and the way to change it. openraft tells every message at `info`; what matters of it is in our own lines.
+fn filter(wanted: &str) -> (reload::Layer<EnvFilter, Registry>, LogControl) {
+    let quiet = |wanted: &str| format!("openraft=warn,{wanted}");
+    let (filter, handle) = reload::Layer::new(EnvFilter::new(quiet(wanted)));
+    let control = move |text: &str| {
+        let filter = EnvFilter::try_new(quiet(text)).map_err(|error| error.to_string())?;
+        handle.reload(filter).map_err(|error| error.to_string())
+    };
+    (filter, Arc::new(control))
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::{Level, enabled};
+
+    use super::*;
+
+    #[test]
+    fn openraft_stays_quiet_when_more_is_logged() {
+        let (filter, control) = filter("info");
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
+            assert!(!enabled!(target: "regent", Level::DEBUG));
+            control("debug").unwrap();
+            assert!(enabled!(target: "regent", Level::DEBUG));
+            assert!(!enabled!(target: "openraft", Level::INFO));
+        });
+    }
+}

@@ -1,0 +1,27 @@
+//! Publishes the certificate of the database CA in the cluster's ConfigMap, which applications can mount.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use regent_kube::{Access, publish_database_ca};
+use tokio::time::sleep;
+
+use crate::state::database_ca;
+
+const RETRY: Duration = Duration::from_secs(5);
+/// The ConfigMap may have been recreated.
+const REFRESH: Duration = Duration::from_secs(600);
+
+pub(super) async fn publish(directory: PathBuf, (namespace, cluster): (String, String), access: Arc<Access>) {
+    loop {
+        let mut pause = RETRY;
+        if let Ok(Some(ca)) = database_ca::load(&directory).await {
+            match publish_database_ca(&access, (&namespace, &cluster), ca.certificate(), super::OTHER_TIME).await {
+                Ok(_) => pause = REFRESH,
+                Err(error) => tracing::debug!(%error, "The database CA is not published yet"),
+            }
+        }
+        sleep(pause).await;
+    }
+}

@@ -1,0 +1,186 @@
+//! Who and what is made with the first database, and where the passwords are.
+
+use std::path::PathBuf;
+
+use regent_core::EngineKind;
+use regent_engine::Secret;
+use regent_sys::file::write_private;
+
+use super::Environment;
+use super::reader::Reader;
+
+/// Who and what is made with the first database, as the image's own variables name it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Accounts {
+    pub(super) application: Option<Application>,
+    /// Password of the superuser that people use.
+    root: Option<Password>,
+    /// A database where there is no application's account.
+    pub(super) database: Option<String>,
+}
+
+/// The application's account.
+#[derive(Clone, Debug)]
+pub(super) struct Application {
+    pub(super) user: String,
+    pub(super) database: String,
+    password: Password,
+    pub(super) owner: Option<Other>,
+    pub(super) reader: Option<Other>,
+}
+
+/// An account beside the application's.
+#[derive(Clone, Debug)]
+pub(super) struct Other {
+    pub(super) user: String,
+    password: Option<Password>,
+}
+
+/// Where a password is.
+#[derive(Clone, Debug)]
+enum Password {
+    /// In a file that is there.
+    File(PathBuf),
+    /// In the environment.
+    Text(Secret),
+}
+
+/// Files with passwords of the user's.
+#[derive(Debug, Default)]
+pub struct PasswordFiles {
+    pub(super) application: Option<PathBuf>,
+    pub(super) owner: Option<PathBuf>,
+    pub(super) reader: Option<PathBuf>,
+    pub(super) root: Option<PathBuf>,
+}
+
+// === impl Accounts ===
+
+impl Accounts {
+    /// Of `postgres` alone, who always has a database of that name.
+    fn of_postgres(root: Option<Password>, database: Option<String>) -> Self {
+        Self { application: None, root, database: database.filter(|name| name != "postgres") }
+    }
+}
+
+// === impl Reader ===
+
+impl Reader<'_> {
+    /// The password itself, or the name of its file.
+    fn given_password(&self, name: &str) -> Option<Password> {
+        let text = self.optional(name).map(|text| Password::Text(Secret::new(text)));
+        text.or_else(|| self.optional(&format!("{name}_FILE")).map(|path| Password::File(path.into())))
+    }
+
+    /// The passwords: given, in a file, or the one made for the cluster.
+    pub(super) fn accounts(&self, engine: EngineKind) -> Accounts {
+        let (user, database) = (self.optional("REGENT_APP_USER"), self.optional("REGENT_APP_DATABASE"));
+        let (given, root) = (self.given_password("REGENT_APP_PASSWORD"), self.given_password("REGENT_ROOT_PASSWORD"));
+        let made = || Password::File(self.path("REGENT_SECRET_DIR", "/etc/regent/secret").join("application"));
+        match user {
+            // In PostgreSQL's images the password is the superuser's where no other user is named.
+            None if engine == EngineKind::Postgres => Accounts::of_postgres(given.or(root), database),
+            Some(user) if engine == EngineKind::Postgres && user == "postgres" => {
+                Accounts::of_postgres(Some(given.or(root).unwrap_or_else(made)), database)
+            }
+            None => Accounts { application: None, root, database },
+            Some(user) => {
+                let database = database.unwrap_or_else(|| user.clone());
+                let password = given.unwrap_or_else(made);
+                let other = |name: &str| {
+                    let password = self.given_password(&format!("{name}_PASSWORD"));
+                    self.optional(name).map(|user| Other { user, password })
+                };
+                let (owner, reader) = (other("REGENT_APP_OWNER"), other("REGENT_APP_READER"));
+                Accounts { application: Some(Application { user, database, password, owner, reader }), root, database: None }
+            }
+        }
+    }
+}
+
+// === impl Environment ===
+
+impl Environment {
+    /// The files with passwords; one from the environment is put into a file in memory.
+    pub(crate) fn password_files(&self) -> anyhow::Result<PasswordFiles> {
+        let application = self.accounts.application.as_ref();
+        let of =
+            |other: fn(&Application) -> &Option<Other>| application.and_then(|found| other(found).as_ref()?.password.as_ref());
+        Ok(PasswordFiles {
+            application: self.password_file(application.map(|application| &application.password), "application-password")?,
+            owner: self.password_file(of(|application| &application.owner), "owner-password")?,
+            reader: self.password_file(of(|application| &application.reader), "reader-password")?,
+            root: self.password_file(self.accounts.root.as_ref(), "root-password")?,
+        })
+    }
+
+    fn password_file(&self, password: Option<&Password>, name: &str) -> anyhow::Result<Option<PathBuf>> {
+        match password {
+            None => Ok(None),
+            Some(Password::File(path)) => Ok(Some(path.clone())),
+            Some(Password::Text(password)) => {
+                let path = self.socket.with_file_name(name);
+                // The end of the line is not read. One of the password's own is: clients of the same Secret have it too.
+                let written = write_private(&path, format!("{}\n", password.reveal())).map(|()| path.clone());
+                written.map(Some).map_err(|error| anyhow::anyhow!("cannot write {}: {error}", path.display()))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::pod::environment::tests::read;
+
+    #[test]
+    fn the_application_has_the_given_password_or_the_one_made_for_the_cluster() {
+        let run = tempfile::tempdir().unwrap();
+        let socket = run.path().join("supervisor.sock").display().to_string();
+        let file = |changes: &[(&str, &str)]| {
+            let user = [("REGENT_APP_USER", "shop"), ("REGENT_SUPERVISOR_SOCKET", socket.as_str())];
+            read(&[&user, changes].concat()).unwrap().password_files().unwrap().application.unwrap()
+        };
+        assert_eq!(file(&[]), Path::new("/etc/regent/secret/application"));
+        assert_eq!(file(&[("REGENT_APP_PASSWORD_FILE", "/s/p")]), Path::new("/s/p"));
+        for given in ["x y\n", "x y ", "x y"] {
+            let written = file(&[("REGENT_APP_PASSWORD", given)]);
+            assert_eq!(crate::config::read_given(&written).unwrap().reveal(), given);
+        }
+        let written = file(&[("REGENT_APP_PASSWORD", "x y")]);
+        let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&written).unwrap().permissions());
+        assert_eq!(mode & 0o777, 0o600);
+    }
+
+    #[test]
+    fn the_superuser_and_the_scripts_of_the_first_start_are_those_of_the_image() {
+        let given = [("REGENT_ROOT_PASSWORD_FILE", "/s/root"), ("REGENT_INIT_SCRIPTS", "/docker-entrypoint-initdb.d")];
+        let environment = read(&given).unwrap();
+        let files = environment.password_files().unwrap();
+        let database = environment.config(true, files).database.unwrap();
+        assert_eq!(database.root_password_file.as_deref(), Some(Path::new("/s/root")));
+        assert_eq!(database.init_scripts.as_deref(), Some(Path::new("/docker-entrypoint-initdb.d")));
+    }
+
+    #[test]
+    fn a_password_of_postgres_images_without_a_user_is_the_superusers() {
+        for user in ["", "postgres"] {
+            let given = [("REGENT_APP_PASSWORD_FILE", "/s/p"), ("REGENT_APP_USER", user), ("REGENT_APP_DATABASE", "shop")];
+            let environment = read(&given).unwrap();
+            let files = environment.password_files().unwrap();
+            let database = environment.config(true, files).database.unwrap();
+            assert_eq!(database.root_password_file.as_deref(), Some(Path::new("/s/p")), "{user}");
+            assert_eq!(database.name.as_deref(), Some("shop"), "{user}");
+            assert!(database.application.is_none(), "{user}");
+        }
+    }
+
+    #[test]
+    fn a_database_without_a_user_is_made_and_root_comes_from_where_it_may() {
+        let given = [("REGENT_ENGINE", "mysql"), ("REGENT_APP_DATABASE", "shop"), ("REGENT_ROOT_HOST", "localhost")];
+        let database = read(&given).unwrap().config(true, PasswordFiles::default()).database.unwrap();
+        assert_eq!((database.name.as_deref(), database.root_host.as_str()), (Some("shop"), "localhost"));
+    }
+}

@@ -1,0 +1,109 @@
+//! Copies this binary into a volume, for an init container: any user, nothing but the volume is written.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+
+use super::state_dir;
+use crate::state::exchange;
+
+// Whose the agent's folder becomes.
+#[derive(Clone, Copy, clap::Args)]
+pub struct Handover {
+    /// The agent has a user of its own: it finds open what this one has made.
+    #[arg(long, hide = true, requires = "make")]
+    share: bool,
+    /// The agent had one, and has this user again.
+    #[arg(long, hide = true, requires = "make", conflicts_with = "share")]
+    take: bool,
+}
+
+/// The binary's name in a directory.
+const NAME: &str = "regent";
+
+/// Copies this binary to `target`, or into it if it is a directory; there is never half a binary at the place.
+pub fn install(target: &Path) -> anyhow::Result<PathBuf> {
+    let source = std::env::current_exe().context("cannot find this binary")?;
+    let target = if target.is_dir() { target.join(NAME) } else { target.to_owned() };
+    copy(&source, &target).with_context(|| format!("cannot install {}", target.display()))?;
+    Ok(target)
+}
+
+/// Makes the agent's folder on a volume, and sees to it that the agent can use it. Where this user may make none, the kubelet does.
+///
+/// # Errors
+/// It belongs to another user's agent, or does not become this one's.
+pub fn make_folder(path: &Path, handover: Handover) -> anyhow::Result<()> {
+    let cannot = |error: io::Error| eprintln!("regent: cannot make {}: {error}; it is left to the kubelet", path.display());
+    match fs::create_dir(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+            cannot(error);
+            return Ok(());
+        }
+        _ => {}
+    }
+    if handover.take {
+        state_dir::take(path, "own", false)?;
+    }
+    let is_closed = fs::read_dir(path).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
+    // Where Kubernetes opens all that is on a volume, one that was interrupted on its way to the agent's user may be looked into.
+    if is_closed || state_dir::is_in_part(path) {
+        anyhow::ensure!(
+            handover.share,
+            "the agent here had a user of its own, and its folder {} is closed to this one: set the annotation regent.dev/agent-user on the \
+             pod template, to own as it was, or to database, which gives the folder back",
+            path.display()
+        );
+        return Ok(());
+    }
+    if let Err(error) = exchange::make(path) {
+        cannot(error);
+    }
+    if handover.share {
+        state_dir::share(path).with_context(|| format!("cannot open {} to the agent", path.display()))?;
+    }
+    Ok(())
+}
+
+fn copy(source: &Path, target: &Path) -> io::Result<()> {
+    regent_sys::file::replace(target, 0o755, |file| {
+        io::copy(&mut File::open(source)?, file)?;
+        // The database's container may run as another user than this one.
+        file.set_permissions(Permissions::from_mode(0o755))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_copy_runs_for_everybody_and_replaces_an_older_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let (source, target) = (dir.path().join("source"), dir.path().join("target"));
+        fs::write(&source, "new").unwrap();
+        fs::set_permissions(&source, Permissions::from_mode(0o500)).unwrap();
+        fs::write(&target, "old").unwrap();
+        fs::write(dir.path().join("target.part"), "left over").unwrap();
+        copy(&source, &target).unwrap();
+        assert_eq!(fs::read_to_string(&target).unwrap(), "new");
+        assert_eq!(fs::metadata(&target).unwrap().permissions().mode() & 0o777, 0o755);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "nothing is left over");
+    }
+
+    #[test]
+    fn a_directory_gets_the_binary_by_its_name() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(install(dir.path()).unwrap(), dir.path().join("regent"));
+        assert!(dir.path().join("regent").is_file());
+    }
+
+    #[test]
+    fn a_place_that_cannot_be_written_is_named() {
+        let error = format!("{:#}", install(Path::new("/proc/regent-bin/regent")).unwrap_err());
+        assert!(error.contains("cannot install /proc/regent-bin/regent"), "{error}");
+    }
+}

@@ -1,0 +1,67 @@
+//! PostgreSQL's tablespaces in a copy. They lie in `pg_tblspc/<OID>` itself, because their own locations hold the live data. Blocks.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use regent_engine::alone::COPIED_TABLESPACES;
+use regent_supervisor::homes::{ORIGINAL_LOCATIONS, original_locations};
+use rustix::fs::OFlags;
+
+/// Without it a standby refuses a directory in `pg_tblspc`. In this file it reaches every replica with the data.
+const ALLOW: &str = "\n# Added by Regent: restored tablespaces lie in pg_tblspc.\nallow_in_place_tablespaces = on\n";
+
+/// Puts the tablespaces of a fresh `pg_basebackup` in the place of their links.
+pub(super) fn move_inside(data: &Path) -> anyhow::Result<()> {
+    let copied = data.join(COPIED_TABLESPACES);
+    if !copied.exists() {
+        return Ok(());
+    }
+    let mut locations = BTreeMap::new();
+    for entry in fs::read_dir(data.join("pg_tblspc"))?.collect::<Result<Vec<_>, _>>()? {
+        let (link, oid) = (entry.path(), entry.file_name().to_string_lossy().parse());
+        let (Ok(target), Ok(oid)) = (fs::read_link(&link), oid) else { continue };
+        // The copy had another name when the link was made.
+        let original: PathBuf = target.iter().skip_while(|name| *name != COPIED_TABLESPACES).skip(1).collect();
+        anyhow::ensure!(!original.as_os_str().is_empty(), "tablespace {} was created during the copy", target.display());
+        locations.insert(original, (oid, link));
+    }
+    // One location may lie inside another.
+    for (original, (_, link)) in locations.iter().rev() {
+        let moved = fs::remove_file(link).and_then(|()| fs::rename(copied.join(original), link));
+        moved.with_context(|| format!("cannot relocate tablespace /{}", original.display()))?;
+    }
+    fs::remove_dir_all(&copied)?;
+    record(data, locations.into_iter().map(|(original, (oid, _))| (oid, Path::new("/").join(original))).collect())
+}
+
+/// Does the same for tablespaces that the WAL will create.
+pub fn redirect_wal(data: &Path) -> anyhow::Result<()> {
+    record(data, regent_archive::wal_edit::relocate_tablespaces(&data.join("pg_wal"))?)
+}
+
+fn record(data: &Path, new: BTreeMap<u32, PathBuf>) -> anyhow::Result<()> {
+    if new.is_empty() {
+        return Ok(());
+    }
+    let mut all = original_locations(data)?;
+    all.extend(new);
+    write(data, ORIGINAL_LOCATIONS, fs::File::options().write(true).truncate(true), &serde_json::to_vec(&all)?)?;
+    if fs::read(data.join("postgresql.conf")).is_ok_and(|text| text.ends_with(ALLOW.as_bytes())) {
+        return Ok(());
+    }
+    write(data, "postgresql.conf", fs::File::options().append(true), ALLOW.as_bytes())
+}
+
+fn write(data: &Path, name: &str, how: &mut fs::OpenOptions, bytes: &[u8]) -> anyhow::Result<()> {
+    let (path, owner) = (data.join(name), fs::metadata(data)?);
+    let opened = how.create(true).mode(0o600).custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(&path);
+    let written = opened.and_then(|mut file| {
+        fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
+        file.write_all(bytes).and_then(|()| file.sync_all())
+    });
+    written.with_context(|| format!("cannot write {}", path.display()))
+}

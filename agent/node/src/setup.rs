@@ -1,0 +1,66 @@
+//! Builds the engine and the TLS identity of a member from its configuration.
+
+use std::sync::Arc;
+
+use anyhow::{Context as _, anyhow};
+use regent_consensus::{Holder, Tls, certs};
+use regent_core::{EngineKind, MemberId};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{Mariadb, Mysql, Postgres};
+
+use crate::config::{Config, TlsFiles};
+use crate::external::ExternalPrimary;
+
+/// Fails if the agent would refuse to start. Starts nothing.
+pub fn check(config: &Config) -> anyhow::Result<()> {
+    regent_consensus::tls::install_provider();
+    check_engine(config)?;
+    if !matches!(config.tls, TlsFiles::Development { .. }) {
+        load_tls(config, config.written_id())?;
+    }
+    Ok(())
+}
+
+/// The same, but for the certificates.
+pub fn check_engine(config: &Config) -> anyhow::Result<()> {
+    make_engine(config, config.written_id().unwrap_or(MemberId(1))).map(drop)
+}
+
+/// The engine of the member's own server.
+pub fn make_engine(config: &Config, me: MemberId) -> anyhow::Result<Option<Arc<dyn DatabaseEngine>>> {
+    let Some(engine) = config.engine_config(me).map_err(|message| anyhow!(message))? else { return Ok(None) };
+    let engine = engine_of(config.engine, engine)?;
+    if let Some(move_in) = &config.move_in {
+        ExternalPrimary::introduce(&*engine, move_in);
+    }
+    Ok(Some(engine))
+}
+
+/// The engine of a server that is described by `config`.
+pub fn engine_of(kind: EngineKind, config: regent_engine::Config) -> anyhow::Result<Arc<dyn DatabaseEngine>> {
+    Ok(match kind {
+        EngineKind::Mysql => Arc::new(Mysql::new(config)?),
+        EngineKind::Mariadb => Arc::new(Mariadb::new(config)?),
+        EngineKind::Postgres => Arc::new(Postgres::new(config)?),
+    })
+}
+
+/// The certificate of member `id`; of a newcomer where it has none yet.
+pub fn load_tls(config: &Config, id: Option<MemberId>) -> anyhow::Result<Tls> {
+    let holder = id.map_or(Holder::Newcomer, Holder::Member);
+    Ok(match &config.tls {
+        TlsFiles::Files { ca, cert, key } => Tls::load(ca, cert, key)?,
+        TlsFiles::Authority { ca, ca_key } => Tls::issue(ca, ca_key, &config.cluster, holder)?,
+        TlsFiles::Development { development } => {
+            let members: Vec<(u64, String)> = config.members.iter().map(|member| (member.id, member.name.clone())).collect();
+            // Agents that start together on one machine: whoever comes second takes what the first has made.
+            std::fs::create_dir_all(development).with_context(|| format!("cannot make {}", development.display()))?;
+            let folder = std::fs::File::open(development)?;
+            folder.lock().with_context(|| format!("cannot lock {}", development.display()))?;
+            certs::create(development, &config.cluster, &members)?;
+            drop(folder);
+            tracing::warn!(directory = %development.display(), "Development certificates: not for production");
+            Tls::issue(&development.join("ca.pem"), &development.join("ca.key"), &config.cluster, holder)?
+        }
+    })
+}

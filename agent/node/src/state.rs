@@ -1,0 +1,8 @@
+//! The files in the agent's directory.
+
+pub mod backup_status;
+pub mod database_ca;
+pub mod exchange;
+pub mod record;
+pub mod restore_request;
+pub mod snapshot_marks;

@@ -1,0 +1,141 @@
+//! The member's durable record: `record.json` in the agent's directory, replaced by rename, synced before it is believed.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use regent_core::member::Record;
+use regent_sys::file::write_private;
+use serde::{Deserialize, Serialize};
+
+/// Version of the envelope.
+const VERSION: u32 = 1;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Envelope {
+    version: u32,
+    cluster: String,
+    member: u64,
+    record: Record,
+}
+
+/// The file of one member.
+#[derive(Clone, Debug)]
+pub struct RecordFile {
+    path: PathBuf,
+    cluster: String,
+    member: u64,
+}
+
+// === impl RecordFile ===
+
+impl RecordFile {
+    pub fn new(directory: &Path, cluster: &str, member: u64) -> Self {
+        Self { path: directory.join("record.json"), cluster: cluster.to_owned(), member }
+    }
+
+    /// The record as it was written last; an empty one where there never was one.
+    pub fn read(&self) -> Result<Record, String> {
+        let text = match fs::read_to_string(&self.path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.mark().exists() => {
+                return Err(format!(
+                    "{} is gone: this member's promises are lost. If another member serves, replace this one (docs/operate/members.md, 'Replace a \
+                     member'); if none does, its data may be the only copy: put the file back, or keep the data and ask for help",
+                    self.path.display()
+                ));
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Record::default()),
+            Err(error) => return Err(format!("cannot read {}: {error}", self.path.display())),
+        };
+        let envelope: Envelope = serde_json::from_str(&text).map_err(|error| {
+            format!(
+                "{} is damaged ({error}): this member's promises are lost; remove its data and let it join anew",
+                self.path.display()
+            )
+        })?;
+        if envelope.version != VERSION {
+            return Err(format!("{} has version {}, this agent reads {VERSION}", self.path.display(), envelope.version));
+        }
+        if envelope.cluster != self.cluster || envelope.member != self.member {
+            return Err(format!(
+                "{} belongs to member {} of cluster {}, not to member {} of {}: check `directory`",
+                self.path.display(),
+                envelope.member,
+                envelope.cluster,
+                self.member,
+                self.cluster
+            ));
+        }
+        self.set_mark();
+        Ok(envelope.record)
+    }
+
+    /// Says beside the Raft log that there is a record: who has lost it must not take part as if nothing had been promised.
+    fn mark(&self) -> PathBuf {
+        self.path.with_file_name("raft").join("promised")
+    }
+
+    /// Not before there is a log: an empty directory is a newcomer's. Should it fail, the next start does it.
+    fn set_mark(&self) {
+        let mark = self.mark();
+        if !mark.exists() && mark.with_file_name("identity.json").exists() {
+            let _next_time = File::create(mark);
+        }
+    }
+
+    /// Takes over the record that member `from` has left in this directory; any other stays as it is.
+    pub fn inherit(&self, from: u64) -> Result<(), String> {
+        let old = Self { member: from, ..self.clone() };
+        // Its own already: the agent died after it had taken it over.
+        if self.read().is_ok() {
+            return Ok(());
+        }
+        let record = old.read()?;
+        self.write(&record).map_err(|error| format!("cannot write {}: {error}", self.path.display()))
+    }
+
+    /// Writes the record; durable when this returns.
+    pub fn write(&self, record: &Record) -> io::Result<()> {
+        let envelope = Envelope { version: VERSION, cluster: self.cluster.clone(), member: self.member, record: record.clone() };
+        write_private(&self.path, &serde_json::to_vec(&envelope)?)?;
+        self.set_mark();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use regent_core::Epoch;
+
+    use super::*;
+
+    #[test]
+    fn a_member_whose_promises_are_gone_does_not_begin_without_them() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = RecordFile::new(dir.path(), "demo", 1);
+        file.write(&Record { vacated: Epoch(3), ..Record::default() }).expect("written");
+        file.read().expect("a newcomer's");
+        fs::remove_file(&file.path).expect("removed");
+        assert_eq!(file.read(), Ok(Record::default()), "it belongs to no cluster yet");
+        fs::create_dir(dir.path().join("raft")).expect("a directory");
+        fs::write(dir.path().join("raft/identity.json"), "").expect("an identity");
+        file.write(&Record::default()).expect("written");
+        file.read().expect("the next start");
+        fs::remove_file(&file.path).expect("removed");
+        assert!(file.read().expect_err("refused").contains("promises are lost"));
+        fs::remove_dir_all(dir.path().join("raft")).expect("removed");
+        assert_eq!(file.read(), Ok(Record::default()), "without a log it joins anew");
+    }
+
+    #[test]
+    fn a_record_survives_and_another_member_is_refused() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = RecordFile::new(dir.path(), "demo", 1);
+        assert_eq!(file.read(), Ok(Record::default()));
+        let record = Record { vacated: Epoch(3), ..Record::default() };
+        file.write(&record).expect("written");
+        assert_eq!(file.read(), Ok(record));
+        assert!(RecordFile::new(dir.path(), "demo", 2).read().expect_err("refused").contains("member 1"));
+    }
+}

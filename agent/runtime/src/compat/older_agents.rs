@@ -1,0 +1,29 @@
+//! What is left behind for older agents, if this one is taken back to such a version.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use regent_core::Settings;
+
+use crate::shared::Shared;
+
+/// For a snapshot of some KiB, on a disk that has other things to do.
+const SNAPSHOT: Duration = Duration::from_secs(30);
+
+/// No older agent can read settings that are not [plain](Settings::are_plain), wherever they stand in the log: once the cluster has gone back
+/// to plain ones, what came before is removed.
+pub(crate) fn can_read(shared: &Arc<Shared>, before: &Settings, now: &Settings) {
+    if !before.are_plain() && now.are_plain() {
+        forget(shared);
+    }
+}
+
+fn forget(shared: &Arc<Shared>) {
+    let shared = Arc::clone(shared);
+    tokio::spawn(async move {
+        match shared.consensus().forget_past(SNAPSHOT).await {
+            Ok(()) => tracing::info!("The log holds nothing any more that an older agent could not read"),
+            Err(error) => tracing::warn!(error, "An older agent could not read this member's log yet: restart this agent first"),
+        }
+    });
+}

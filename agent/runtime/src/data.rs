@@ -1,0 +1,7 @@
+//! The agent's part in backups, restores, major upgrades and CDC.
+
+pub(crate) mod cdc;
+pub(crate) mod log_retention;
+pub(crate) mod restore;
+pub(crate) mod snapshot_barrier;
+pub(crate) mod upgrade;

@@ -1,0 +1,95 @@
+//! What a server keeps and does for the backups is seen to beside everything else: a restore that ends too early is found out when it is
+//! too late.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use regent_core::backup::BackupStatus;
+use regent_engine::Stored;
+use regent_node::clock;
+use regent_node::state::backup_status;
+use tokio::time::Instant;
+
+use crate::server::probes::Prober;
+use crate::tick;
+
+const PERIOD: Duration = Duration::from_secs(1);
+/// For one small thing.
+const LIMIT: Duration = Duration::from_secs(5);
+/// Between two looks at what the backups have of the log.
+const KEEP: Duration = Duration::from_secs(10);
+/// Who has told nothing for so long makes no backups any more, ms.
+const LEFT: u64 = 24 * 3600 * 1000;
+
+// === impl Prober ===
+
+impl Prober {
+    /// Ends with the runtime.
+    pub(crate) async fn archive(self) {
+        let (mut kept, mut keeps): (Option<Instant>, _) = (None, true);
+        loop {
+            tick::rest(PERIOD).await;
+            if !self.shared.server_up.load(Ordering::Relaxed) {
+                self.shared.conditions.archive(0, None);
+                continue;
+            }
+            if let Some(wal) = self.engine.wal_retention() {
+                match wal.tend_archive(self.shared.host(), LIMIT).await {
+                    Ok(archiving) => self.shared.conditions.archive(archiving.left_out, archiving.trouble.as_ref()),
+                    Err(error) => tracing::debug!(%error, "The archive of the WAL is not known"),
+                }
+            }
+            if kept.is_none_or(|at| at.elapsed() >= KEEP) {
+                kept = Some(Instant::now());
+                keeps = self.keep_log(keeps).await;
+            }
+        }
+    }
+
+    /// Whether the server keeps anything for the backups now, or may: where there are none it is asked no more.
+    async fn keep_log(&self, keeps: bool) -> bool {
+        let exchange = self.shared.exchange.clone();
+        let told = tokio::task::spawn_blocking(move || backup_status::read(&exchange)).await.ok().flatten();
+        let room = self.shared.volume.borrow().map(|volume| volume.free_bytes);
+        let stored = told.and_then(|told| stored(told, clock::wall_ms(), room));
+        if stored.is_none() && !keeps {
+            return false;
+        }
+        match self.engine.keep_log(stored.as_ref(), LIMIT).await {
+            Ok(()) => stored.is_some(),
+            Err(error) => {
+                tracing::debug!(%error, "What is kept for the backups is looked at later");
+                true
+            }
+        }
+    }
+}
+
+/// `None`: nobody makes backups, or they have nothing yet.
+fn stored(told: BackupStatus, now: u64, room: Option<u64>) -> Option<Stored> {
+    let BackupStatus { stored, stored_ms, at_ms, log_room, .. } = told;
+    // The log may lie on a volume of its own.
+    let room = room.into_iter().chain(log_room).min();
+    let age = Duration::from_millis(now.saturating_sub(stored_ms?));
+    (now.saturating_sub(at_ms) < LEFT).then_some(Stored { position: stored?, age, room })
+}
+
+#[cfg(test)]
+mod tests {
+    use regent_core::{EngineKind, Position};
+
+    use super::*;
+
+    #[test]
+    fn nothing_is_kept_for_a_process_that_is_gone_for_good() {
+        let told = |at_ms| BackupStatus {
+            at_ms,
+            stored: Some(Position::empty(EngineKind::Postgres)),
+            stored_ms: Some(1000),
+            ..BackupStatus::default()
+        };
+        assert_eq!(stored(told(2000), 3000, None).map(|stored| stored.age), Some(Duration::from_secs(2)));
+        assert_eq!(stored(told(2000), 2000 + LEFT, None), None);
+        assert_eq!(stored(BackupStatus { stored: None, ..told(2000) }, 3000, None), None);
+    }
+}

@@ -1,0 +1,369 @@
+//! A restore in place, asked for while the cluster runs.
+//!
+//! ```text
+//!   asked ──► possible? (a dry run) ──► `regent archive` brings the backup back beside the data; the cluster serves on
+//!         ──► this member is primary, or becomes it ──► agreed on ──► data exchanged ──► it serves, the others copy
+//! ```
+//!
+//! How far it is stands in a file: the next agent goes on.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use regent_api::ActError;
+use regent_core::ClusterState;
+use regent_core::backup::{RestoreStatus, RestoreWish, UpgradeStep};
+use regent_core::restore::{self, Next, Swap, Ticket};
+use regent_core::state::{Applied, Command, Outcome};
+use regent_core::view::ClusterView;
+use regent_node::clock;
+use regent_node::state::backup_status;
+use regent_node::state::exchange::STEP;
+use regent_node::state::restore_request::{RestoreRequest, RestoreResult};
+use regent_sys::file::write_private;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::upgrade;
+use crate::shared::Shared;
+
+/// A wish is answered within this.
+const ANSWER: Duration = Duration::from_secs(4);
+const LOOK: Duration = Duration::from_millis(50);
+const LOOK_AGAIN: Duration = Duration::from_millis(500);
+/// An archive process that has told nothing for so long does not run, ms.
+const SILENT: u64 = 60_000;
+/// A change is agreed on within this, or its outcome is unknown.
+const ACT: Duration = Duration::from_secs(5);
+/// So long this member tries to become primary, with what is ready: a person can give it up before.
+const BECOMES: Duration = Duration::from_secs(3600);
+/// Another agent leads after each change of the primary; by then it has heard everybody who is there.
+const HEARD: Duration = Duration::from_secs(10);
+/// The exchange is over within this, or was called off.
+const EXCHANGE: Duration = Duration::from_secs(1800);
+
+/// Who gives a restore up, and who proposes its exchange, take turns.
+static TURN: Mutex<()> = Mutex::const_new(());
+
+/// How far it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Step {
+    /// Of the wish that brings the backup back.
+    id: u64,
+    wish: String,
+    /// What an earlier restore has kept is wanted.
+    back: bool,
+    /// How many exchanges the cluster had agreed on when this one was proposed.
+    since: Option<u64>,
+    /// The life whose data the cluster has when it has succeeded.
+    life: u64,
+    /// It ends before the cluster has anything of it.
+    rehearses: bool,
+    /// The data come to another major version, within this, s.
+    limit_s: Option<u32>,
+    /// When the data had been exchanged, ms since 1970.
+    exchanged_ms: Option<u64>,
+    over: bool,
+    error: String,
+    /// When it ended, ms since 1970.
+    ended_ms: u64,
+}
+
+/// What [`ask`] has to say about a restore; `None` where none was ever asked for. Blocks.
+pub(crate) fn told(home: &Path, exchange: &Path) -> Option<RestoreStatus> {
+    let step = Step::read(home)?;
+    let doing = match (step.over, step.since) {
+        (true, _) => "",
+        (false, None) if step.rehearses => "a copy of the data is upgraded; the cluster serves",
+        (false, None) if RestoreResult::of(exchange, step.id).is_none() && !step.back => match step.limit_s {
+            Some(_) => "the data are copied; the cluster serves",
+            None => "the backup is brought back; the cluster serves",
+        },
+        (false, None) => "this member becomes primary",
+        (false, Some(_)) if step.limit_s.is_some() => "the data are upgraded",
+        (false, Some(_)) => "the data are exchanged",
+    };
+    // What was told before says nothing of what is kept since.
+    let is_older = |at_ms: u64| step.exchanged_ms.is_some_and(|exchanged| at_ms <= exchanged);
+    let kept = backup_status::read(exchange).is_some_and(|told| told.kept || is_older(told.at_ms));
+    let upgrade = match (step.rehearses, step.limit_s) {
+        (true, _) => Some(UpgradeStep::Rehearse),
+        (false, limit_s) => limit_s.map(|_| UpgradeStep::Begin),
+    };
+    let (doing, said, rehearsal) = (doing.to_owned(), RestoreResult::said(exchange), backup_status::rehearsal(exchange));
+    let id = step.id.to_string();
+    let Step { wish, over, error, ended_ms, .. } = step;
+    Some(RestoreStatus { id, wish, doing, over, error, ended_ms, said, kept, upgrade, rehearsal })
+}
+
+/// Begins one, out of the backups that are named or the cluster's own; or only says what it would do.
+pub(crate) async fn ask(
+    shared: &Arc<Shared>,
+    cluster: &ClusterView,
+    (wish, founding): (&RestoreWish, Option<String>),
+    dry_run: bool,
+) -> Result<Value, ActError> {
+    let ends = matches!(wish, RestoreWish::Undo | RestoreWish::Done);
+    if founding.is_some() && (ends || matches!(wish, RestoreWish::Upgrade(_))) {
+        return Err(ActError::Invalid("--done, --undo and an upgrade take nothing from the store, and no --founding".to_owned()));
+    }
+    if ends && dry_run {
+        return Err(ActError::Invalid("--done and --undo have no dry run: nothing was done".to_owned()));
+    }
+    match Step::read(&shared.home).filter(|step| !step.over) {
+        Some(_) if *wish == RestoreWish::Undo => return give_up(shared).await,
+        Some(_) => return Err(ActError::Conflict("a restore is under way: GET /restore tells how far it is".to_owned())),
+        None => see_able(shared, cluster, wish)?,
+    }
+    upgrade::see_able(shared, cluster, wish)?;
+    let checks = RestoreRequest { founding: founding.clone(), ..wanted(shared, Some(wish.clone()), !ends) };
+    let said = match run(shared, &checks).await {
+        // It goes on by itself, and what it removes is out of reach already.
+        Err(ActError::Unavailable(_)) if *wish == RestoreWish::Done => "what was kept is being removed".to_owned(),
+        said => said?,
+    };
+    if dry_run || *wish == RestoreWish::Done {
+        return Ok(json!({ "message": said }));
+    }
+    let wanted = RestoreRequest { founding, ..wanted(shared, Some(wish.clone()), false) };
+    let back = *wish == RestoreWish::Undo;
+    let (limit_s, rehearses) = (upgrade::limit_s(shared, wish), *wish == RestoreWish::Upgrade(UpgradeStep::Rehearse));
+    let step = Step { id: wanted.id, wish: words(wish), back, limit_s, rehearses, ..Step::default() };
+    step.write(shared).map_err(ActError::Conflict)?;
+    if !back {
+        wanted.ask(&shared.exchange).map_err(|error| ActError::Conflict(format!("cannot ask `regent archive`: {error}")))?;
+    }
+    let id = step.id.to_string();
+    spawn(shared, step);
+    Ok(json!({ "message": said, "result": "begun: GET /restore tells how far it is", "id": id }))
+}
+
+pub(crate) fn wanted(shared: &Shared, to: Option<RestoreWish>, dry_run: bool) -> RestoreRequest {
+    RestoreRequest { id: regent_node::random::number(), to, founding: None, dry_run, system_id: state(shared).system_id.clone() }
+}
+
+/// What an agent before this one has begun goes on.
+pub(crate) fn resume(shared: &Arc<Shared>) {
+    if let Some(step) = Step::read(&shared.home).filter(|step| !step.over) {
+        tracing::info!(wish = step.wish, "A restore goes on");
+        spawn(shared, step);
+    }
+}
+
+fn words(wish: &RestoreWish) -> String {
+    match wish {
+        RestoreWish::At(at) => format!("what was committed up to {at}"),
+        RestoreWish::Before(transaction) => format!("everything before {transaction}"),
+        RestoreWish::Latest => "everything that was archived".to_owned(),
+        RestoreWish::Undo => "the data of before the last restore".to_owned(),
+        RestoreWish::Done => "the data that there are".to_owned(),
+        RestoreWish::Upgrade(UpgradeStep::Rehearse) => "a copy in the next major version".to_owned(),
+        RestoreWish::Upgrade(_) => "the data in the next major version".to_owned(),
+    }
+}
+
+/// Refuses what cannot work, whatever is wished for.
+fn see_able(shared: &Shared, cluster: &ClusterView, wish: &RestoreWish) -> Result<(), ActError> {
+    let refuse = |why: &str| Err(ActError::Conflict(why.to_owned()));
+    let told = backup_status::read(&shared.exchange);
+    if told.is_none_or(|told| clock::wall_ms().saturating_sub(told.at_ms) > SILENT) {
+        return refuse("`regent archive` does not run beside this member: it has the keys of the store");
+    }
+    if !shared.takes_in.load(Ordering::Relaxed) {
+        return refuse("the supervisor of this member is older than its agent: restart it first (on Kubernetes: delete the pod)");
+    }
+    upgrade::see_known(&cluster.members, false)?;
+    restore::obstacle(&state(shared), shared.me, wish).map_or(Ok(()), refuse)
+}
+
+/// Has the archive process run `regent restore`, and returns what that said.
+async fn run(shared: &Shared, wanted: &RestoreRequest) -> Result<String, ActError> {
+    let until = Instant::now() + ANSWER;
+    let ended = run_while(shared, wanted, || Instant::now() < until).await.map_err(ActError::Conflict)?;
+    ended.ok_or_else(|| ActError::Unavailable("`regent archive` does not answer: is the store slow? Ask again".to_owned()))
+}
+
+/// The same for as long as `waits` says; `None`: it goes on.
+pub(crate) async fn run_while(
+    shared: &Shared,
+    wanted: &RestoreRequest,
+    waits: impl Fn() -> bool,
+) -> Result<Option<String>, String> {
+    wanted.ask(&shared.exchange).map_err(|error| format!("cannot ask `regent archive`: {error}"))?;
+    while waits() {
+        match RestoreResult::of(&shared.exchange, wanted.id) {
+            Some(true) => return Ok(Some(RestoreResult::said(&shared.exchange))),
+            Some(false) => return Err(last_line(&RestoreResult::said(&shared.exchange))),
+            None => sleep(LOOK).await,
+        }
+    }
+    Ok(None)
+}
+
+/// The cluster never had anything of it.
+async fn give_up(shared: &Arc<Shared>) -> Result<Value, ActError> {
+    let turn = TURN.lock().await;
+    let step = Step::read(&shared.home).filter(|step| !step.over);
+    if step.as_ref().is_some_and(|step| step.since.is_some()) && restore::is_upgrade_due(&state(shared), shared.me) {
+        return upgrade::call_off(shared).await;
+    }
+    let step = step.filter(|step| step.since.is_none());
+    let step = step.ok_or_else(|| ActError::Conflict("the data are being exchanged: ask again when that is over".to_owned()))?;
+    let (id, error) = (step.id.to_string(), "given up: the cluster has the data that it had".to_owned());
+    Step { over: true, error, ended_ms: clock::wall_ms(), ..step }.write(shared).map_err(ActError::Conflict)?;
+    drop(turn);
+    forget(shared);
+    Ok(json!({ "message": "the restore that was under way is given up: the cluster has the data that it had", "id": id }))
+}
+
+/// What was brought back is removed.
+fn forget(shared: &Shared) {
+    if let Err(error) = wanted(shared, None, false).ask(&shared.exchange) {
+        tracing::warn!(%error, "What was restored stays beside the data until the next restore");
+    }
+}
+
+fn spawn(shared: &Arc<Shared>, step: Step) {
+    let shared = Arc::clone(shared);
+    tokio::spawn(async move {
+        let id = step.id;
+        let ended = drive(&shared, step).await;
+        let Some(step) = Step::read(&shared.home).filter(|step| step.id == id && !step.over) else { return };
+        let error = ended.err().unwrap_or_default();
+        tracing::info!(wish = step.wish, error, "A restore has ended");
+        if !error.is_empty() && !step.back {
+            forget(&shared);
+        }
+        let ended_ms = clock::wall_ms();
+        let exchanged_ms = step.since.filter(|_| error.is_empty()).map(|_| ended_ms);
+        if let Err(error) = (Step { over: true, exchanged_ms, error, ended_ms, ..step }).write(&shared) {
+            tracing::error!(error, "That a restore has ended is not written down");
+        }
+    });
+}
+
+async fn drive(shared: &Shared, mut step: Step) -> Result<(), String> {
+    while !step.back && step.since.is_none() {
+        match RestoreResult::of(&shared.exchange, step.id) {
+            Some(true) => break,
+            Some(false) => return Err(last_line(&RestoreResult::said(&shared.exchange))),
+            None => sleep(LOOK_AGAIN).await,
+        }
+        if !step.goes_on(shared) {
+            return Ok(());
+        }
+    }
+    if step.rehearses {
+        return Ok(());
+    }
+    if step.since.is_none() {
+        become_primary(shared, &step).await?;
+        let _turn = TURN.lock().await;
+        if !step.goes_on(shared) {
+            return Ok(());
+        }
+        let ticket = step.swap(shared).ticket(&state(shared)).ok_or("this member keeps nothing that the cluster had")?;
+        (step.since, step.life) = (Some(ticket.since), ticket.life);
+        step.write(shared)?;
+    }
+    exchange(shared, &step).await
+}
+
+fn last_line(said: &str) -> String {
+    said.lines().last().unwrap_or("`regent restore` has failed without a word").to_owned()
+}
+
+pub(crate) fn state(shared: &Shared) -> Arc<ClusterState> {
+    Arc::clone(&shared.consensus().state().borrow().state)
+}
+
+/// The primary has everything: so what is kept afterwards is complete. All agents can read what is proposed next.
+async fn become_primary(shared: &Shared, step: &Step) -> Result<(), String> {
+    let until = Instant::now() + BECOMES;
+    let (mut why, mut since): (_, Option<Instant>) = (String::new(), None);
+    while Instant::now() < until {
+        let now = state(shared);
+        let next = step.swap(shared).become_primary(&now);
+        let may = next == Next::Done;
+        if (may && step.back) || !step.goes_on(shared) {
+            return Ok(());
+        }
+        if may {
+            // What is ready may have taken hours, and an older agent may have come meanwhile.
+            let all_heard = since.get_or_insert_with(Instant::now).elapsed() > HEARD;
+            match upgrade::see_known_still(shared, step.limit_s.is_some(), all_heard).await {
+                Ok(()) => return Ok(()),
+                Err(ActError::Conflict(older)) if all_heard => return Err(older),
+                Err(error) => why = error.to_string(),
+            }
+        } else if let Next::Propose(command) = next {
+            if let Some(entry) = now.history.back().filter(|entry| entry.outcome == Outcome::GivenUp) {
+                why.clone_from(&entry.why);
+            }
+            if let Err(error) = shared.consensus().propose(*command, ACT).await {
+                why = error.to_string();
+            }
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+    Err(format!("this member could not take it in within an hour: {why}"))
+}
+
+/// Agreed on by all; the member does it ([`regent_core::state::Restoring`]).
+async fn exchange(shared: &Shared, step: &Step) -> Result<(), String> {
+    let (swap, ticket) = (step.swap(shared), Ticket { since: step.since.unwrap_or_default(), life: step.life });
+    let until = Instant::now() + EXCHANGE + Duration::from_secs(step.limit_s.unwrap_or(0).into());
+    let mut why = String::new();
+    while Instant::now() < until {
+        match swap.advance(&state(shared), ticket) {
+            Next::Wait => {}
+            Next::Done => return Ok(()),
+            Next::Refused(why) => return Err(why),
+            Next::Cancelled => {
+                let told = told(&shared.home, &shared.exchange);
+                let said = told.map(|told| told.said).filter(|said| step.limit_s.is_some() && !said.is_empty());
+                let why = said.map_or_else(|| "the agent's log says why".to_owned(), |said| last_line(&said));
+                return Err(format!("the exchange was called off: the cluster has the data that it had; {why}"));
+            }
+            Next::Propose(command) => match shared.consensus().propose(*command, ACT).await {
+                Ok(Applied::Rejected(rejection)) => why = rejection.to_string(),
+                Ok(_) => {}
+                Err(error) => why = error.to_string(),
+            },
+        }
+        sleep(LOOK_AGAIN / 2).await;
+    }
+    if let Some(restoring) = state(shared).restoring.clone() {
+        let _stays = shared.consensus().propose(Command::EndRestore { number: restoring.number }, ACT).await;
+    }
+    Err(format!("the exchange has not ended in time: {why}"))
+}
+
+// === impl Step ===
+
+impl Step {
+    fn swap(&self, shared: &Shared) -> Swap {
+        Swap { member: shared.me, undo: self.back, upgrade_limit_s: self.limit_s, description: self.wish.clone() }
+    }
+
+    /// Whether nobody has given it up.
+    fn goes_on(&self, shared: &Shared) -> bool {
+        Self::read(&shared.home).is_some_and(|now| now.id == self.id && !now.over)
+    }
+
+    fn read(home: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(home.join(STEP)).ok()?).ok()
+    }
+
+    fn write(&self, shared: &Shared) -> Result<(), String> {
+        let path = shared.home.join(STEP);
+        let written = serde_json::to_vec(self).map_err(std::io::Error::from).and_then(|text| write_private(&path, &text));
+        written.map_err(|error| format!("cannot write {}: {error}", path.display()))
+    }
+}

@@ -1,0 +1,59 @@
+//! The supervisor's dead-man's switch: deadlines are handed to it one after the other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use regent_core::{Clocks, Deadline, Epoch, member};
+use regent_supervisor::protocol::Ask;
+use tokio::sync::mpsc;
+
+use super::ASK;
+use crate::event_loop::{Event, Runtime};
+use crate::shared::Shared;
+
+/// What goes to the dead-man's switch.
+pub(crate) enum SwitchAsk {
+    Arm { epoch: Epoch, deadline: Deadline, ask: Box<Ask> },
+    Disarm(Epoch),
+}
+
+// === impl Runtime ===
+
+impl Runtime {
+    pub(super) fn arm(&mut self, epoch: Epoch, deadline: Deadline) {
+        let Some(nonce) = self.member.supervisor() else { return };
+        let kill_budget_ms = self.member.state().settings.kill_budget_ms;
+        let ns = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        let Deadline(Clocks { boot, raw }) = deadline;
+        let ask = Ask::Arm { nonce: nonce.0, epoch: epoch.0, boot_ns: ns(boot), raw_ns: ns(raw), kill_budget_ms };
+        self.switch(SwitchAsk::Arm { epoch, deadline, ask: Box::new(ask) });
+    }
+
+    /// In order: an `Arm` that overtook a `Disarm` would kill the next run at the old deadline.
+    pub(super) fn switch(&mut self, ask: SwitchAsk) {
+        if let Err(error) = self.switch.try_send(ask) {
+            tracing::error!(%error, "The supervisor is too slow: a deadline was not handed over");
+        }
+    }
+}
+
+/// Hands deadlines to the supervisor, one after the other.
+pub(crate) async fn drive_switch(shared: Arc<Shared>, mut asks: mpsc::Receiver<SwitchAsk>) {
+    while let Some(ask) = asks.recv().await {
+        match ask {
+            SwitchAsk::Arm { epoch, deadline, ask } => {
+                let result = shared.host().ask(*ask, ASK).await;
+                if let Err(error) = &result {
+                    tracing::warn!(%epoch, %error, "The supervisor did not take the deadline");
+                }
+                let input = member::Input::Armed { epoch, deadline, ok: result.is_ok() };
+                shared.send(Event::Member(Box::new(input))).await;
+            }
+            SwitchAsk::Disarm(epoch) => {
+                if let Err(error) = shared.host().ask(Ask::Disarm { epoch: epoch.0 }, ASK).await {
+                    tracing::warn!(%epoch, %error, "The supervisor did not disarm");
+                }
+            }
+        }
+    }
+}

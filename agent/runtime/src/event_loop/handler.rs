@@ -1,0 +1,105 @@
+//! Calls of other agents, turned into events of the loop.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use regent_consensus::PeerHandler;
+use regent_core::MemberId;
+use regent_core::message::{PeerReply, PeerRequest};
+use regent_core::view::ClusterView;
+use regent_engine::traits::DatabaseEngine;
+use tokio::sync::{mpsc, oneshot};
+
+use super::Event;
+use crate::membership::members;
+use crate::security::{database_ca, passwords};
+use crate::server::{clone_stream, preflight};
+use crate::shared::Shared;
+
+/// Answers other agents.
+pub(crate) struct Handler {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) engine: Option<Arc<dyn DatabaseEngine>>,
+    /// Pictures of the cluster are large, and all members ask at once: one is made when the one before was sent, and no order waits for more.
+    pub(crate) showing: tokio::sync::Mutex<()>,
+}
+
+// === impl Handler ===
+
+impl Handler {
+    /// Puts a question into the loop and waits for its answer; the transport bounds the wait.
+    async fn ask<T>(&self, event: impl FnOnce(oneshot::Sender<T>) -> Event) -> Option<T> {
+        let (sender, receiver) = oneshot::channel();
+        self.shared.send(event(sender)).await;
+        receiver.await.ok()
+    }
+
+    async fn show(&self, event: fn(oneshot::Sender<ClusterView>) -> Event) -> PeerReply {
+        let _turn = self.showing.lock().await;
+        match self.ask(event).await {
+            Some(view) => PeerReply::Cluster(Box::new(view)),
+            None => PeerReply::Failed("the agent is ending".to_owned()),
+        }
+    }
+
+    fn leader(&self) -> Option<MemberId> {
+        self.shared.consensus().leadership().borrow().leader
+    }
+}
+
+#[async_trait]
+impl PeerHandler for Handler {
+    async fn handle(&self, from: MemberId, request: PeerRequest) -> PeerReply {
+        let forged = |who: MemberId| PeerReply::Failed(format!("{from} speaks for {who}"));
+        match request {
+            PeerRequest::Renew(renew) if renew.from != from => forged(renew.from),
+            PeerRequest::Notice(notice) if notice.from != from => forged(notice.from),
+            PeerRequest::Announce(announce) if announce.primary != from => forged(announce.primary),
+            PeerRequest::Renew(renew) => match self.ask(|reply| Event::Renew(renew, reply)).await {
+                Some(reply) => PeerReply::Renew(reply),
+                None => PeerReply::NotLeader(self.leader()),
+            },
+            PeerRequest::Order(order) => match self.ask(|reply| Event::Order(order, reply)).await {
+                Some(answer) => PeerReply::Answer(answer),
+                None => PeerReply::Failed("the order was replaced by a newer one".to_owned()),
+            },
+            PeerRequest::Notice(notice) => match self.ask(|reply| Event::Notice(notice, reply)).await {
+                Some(true) => PeerReply::Done,
+                _ => PeerReply::NotLeader(self.leader()),
+            },
+            PeerRequest::Announce(announce) => {
+                self.shared.send(Event::Announce(announce)).await;
+                PeerReply::Done
+            }
+            PeerRequest::SwitchoverObstacle(to) => match self.ask(|reply| Event::Obstacle(to, reply)).await {
+                Some(obstacle) => PeerReply::Obstacle(obstacle),
+                None => PeerReply::NotLeader(self.leader()),
+            },
+            PeerRequest::Preflight(check) => PeerReply::Preflight(preflight::answer(self.engine.as_deref(), check).await),
+            PeerRequest::Retire { member, force, dry_run } => members::retire(&self.shared, member, force, dry_run).await,
+            PeerRequest::Reinit => {
+                self.shared.reinit().await;
+                PeerReply::Done
+            }
+            PeerRequest::Join(join) => PeerReply::Join(members::take_in(&self.shared, from, *join).await),
+            PeerRequest::MemberStatus => match self.ask(Event::ShowMember).await {
+                Some(view) => PeerReply::Member(Box::new(view)),
+                None => PeerReply::Failed("the agent is ending".to_owned()),
+            },
+            PeerRequest::ClusterStatus => self.show(Event::ShowCluster).await,
+            PeerRequest::PresentStatus => self.show(Event::ShowPresent).await,
+            PeerRequest::Verify(question) => {
+                PeerReply::Verify(Box::new(self.shared.verify.answer(&self.shared, *question).await))
+            }
+            PeerRequest::Passwords { nonce, proof } => passwords::answer(&self.shared, self.engine.as_ref(), nonce, &proof).await,
+            PeerRequest::DatabaseCa => database_ca::answer(&self.shared, from).await,
+            PeerRequest::Propose(_) => PeerReply::Failed("proposals are answered by the consensus".to_owned()),
+        }
+    }
+
+    async fn donate(&self, from: MemberId) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, String> {
+        let Some(engine) = &self.engine else { return Err("a witness has no data".to_owned()) };
+        clone_stream::donate(Arc::clone(&self.shared), Arc::clone(engine), from).await
+    }
+}

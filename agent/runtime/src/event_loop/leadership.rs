@@ -1,0 +1,56 @@
+//! Who leads: this agent coordinates while it does.
+
+use std::sync::Arc;
+
+use regent_core::coordinator::Coordinator;
+use regent_core::{MemberId, member};
+use regent_node::clock;
+
+use super::{RenewTo, Runtime};
+
+// === impl Runtime ===
+
+impl Runtime {
+    /// A coordinator lives exactly as long as this agent leads in one term, with an entry of that term applied.
+    pub(crate) fn take_leadership(&mut self) {
+        let leadership = *self.leadership.borrow_and_update();
+        let current = self.coordinator.as_ref().map(|(term, _)| *term);
+        match (leadership.is_leader, current) {
+            (true, Some(term)) if term == leadership.term => {}
+            (true, _) => {
+                tracing::info!(term = leadership.term, "This agent coordinates");
+                let state = Arc::clone(&self.state.borrow().state);
+                let coordinator = Coordinator::new(self.shared.me, leadership.term, state, clock::now());
+                self.renewals.clear();
+                self.coordinator = Some((leadership.term, coordinator));
+            }
+            (false, Some(term)) => {
+                tracing::info!(term, leader = ?leadership.leader, "This agent coordinates no more");
+                self.coordinator = None;
+                self.renewals.clear();
+            }
+            (false, None) => {}
+        }
+        self.take_leader(leadership);
+    }
+
+    /// Whoever begins to lead has heard of nobody: all tell it at once.
+    fn take_leader(&mut self, leadership: regent_consensus::Leadership) {
+        if leadership.leader != Some(self.shared.me) {
+            self.early.clear();
+        } else if leadership.is_leader {
+            for (renew, reply) in std::mem::take(&mut self.early) {
+                // Who waits no more has sent another since.
+                if !matches!(&reply, RenewTo::Peer(caller) if caller.is_closed()) {
+                    self.take_renew(renew, reply);
+                }
+            }
+        }
+        let listens = |leader: &MemberId| *leader != self.shared.me || leadership.is_leader;
+        let leader = leadership.leader.filter(listens).map(|leader| (leader, leadership.term));
+        if leader != self.leader {
+            self.leader = leader;
+            self.member_step(member::Input::Leader);
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! What the supervisor tells, as inputs of the member.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::bail;
+use regent_core::member::Input;
+use regent_core::{Clocks, Deadline, Epoch, Nonce, versions};
+use regent_engine::Fault;
+use regent_engine::traits::DatabaseEngine;
+use regent_node::config::Config;
+use regent_node::server::exit_diagnosis;
+use regent_node::server::supervisor_link::{LinkEvent, SupervisorLink};
+use regent_supervisor::protocol::{Ask, Done, Exited, Hello, Job};
+use tokio::time::sleep;
+
+use super::Event;
+use crate::membership::leaving::Departure;
+use crate::shared::Shared;
+
+/// The data directory is inspected within this; a job that is in the way ends before.
+const INSPECT: Duration = Duration::from_secs(10);
+const INSPECT_AGAIN: Duration = Duration::from_millis(100);
+
+/// Turns what the supervisor tells into inputs of the member.
+struct Listener {
+    shared: Arc<Shared>,
+    engine: Option<Arc<dyn DatabaseEngine>>,
+    departure: Option<Arc<Departure>>,
+    /// From the request to stop until the member leaves.
+    delay: Duration,
+    /// The server's.
+    ports: [u16; 2],
+}
+
+/// Keeps the link to the supervisor, and turns its events into inputs.
+pub(crate) fn connect(
+    config: &Config,
+    shared: &Arc<Shared>,
+    engine: Option<Arc<dyn DatabaseEngine>>,
+    departure: Option<Arc<Departure>>,
+) -> anyhow::Result<()> {
+    let socket: PathBuf = config.supervisor.as_ref().map(|supervisor| supervisor.socket.clone()).unwrap_or_default();
+    let (link, mut events) = SupervisorLink::connect(&socket);
+    let (reporter, mut progress) = (Arc::clone(shared), link.progress_of_jobs());
+    tokio::spawn(async move {
+        while progress.changed().await.is_ok() {
+            let news = progress.borrow_and_update().clone();
+            tracing::info!(percent = news.share * 100.0, what = news.what, "Copying");
+            reporter.send(Event::Progress(news.share)).await;
+        }
+    });
+    let link = Arc::new(link);
+    if shared.host.set(Arc::clone(&link) as Arc<dyn regent_engine::Host>).is_err() {
+        bail!("the supervisor was connected twice");
+    }
+    let listener = Listener {
+        shared: Arc::clone(shared),
+        engine,
+        departure,
+        delay: Duration::from_millis(config.hand_over_delay_ms),
+        ports: config.server_ports(),
+    };
+    tokio::spawn(async move {
+        while let Some(event) = events.recv().await {
+            listener.hear(event).await;
+        }
+    });
+    Ok(())
+}
+
+// === impl Listener ===
+
+impl Listener {
+    async fn hear(&self, event: LinkEvent) {
+        // A server that ran before this agent may have given them up.
+        regent_node::ports::keep(self.ports);
+        match event {
+            LinkEvent::Connected(hello) => greet(&self.shared, hello).await,
+            LinkEvent::Lost => self.tell(Input::SupervisorDown).await,
+            LinkEvent::Dying => self.tell(Input::Dying).await,
+            LinkEvent::Exited(exited) => self.server_ended(&exited).await,
+            LinkEvent::ShutdownRequested => {
+                if let Some(departure) = &self.departure {
+                    departure.begin();
+                }
+                let (shared, delay) = (Arc::clone(&self.shared), self.delay);
+                tokio::spawn(async move {
+                    sleep(delay).await;
+                    shared.send(Event::Stop).await;
+                });
+            }
+            LinkEvent::Progress(line) => tracing::debug!(line, "Job"),
+        }
+    }
+
+    async fn server_ended(&self, exited: &Exited) {
+        let starting = !self.shared.server_up.load(Ordering::Relaxed);
+        if let Some(recovery) = self.engine.as_ref().filter(|_| starting).and_then(|engine| engine.wal_recovery()) {
+            recovery.heed(&exited.tail);
+        }
+        let verdict = self.engine.as_ref().filter(|_| starting).map(|engine| versions::judge_log(engine.kind(), &exited.tail));
+        let reason = match (exited.code, exited.signal) {
+            _ if let Some(verdict) = verdict.filter(|verdict| verdict.refuses(false)) => verdict.message,
+            _ if exited.by_switch => "the lease was over: killed by the supervisor".to_owned(),
+            (Some(code), _) => {
+                let ports = match self.ports {
+                    [port, 0] => format!("port {port}"),
+                    [port, admin] => format!("port {port} or {admin}"),
+                };
+                format!("the server exited with {code}: {}", exit_diagnosis::of(&exited.tail, starting, &ports))
+            }
+            (_, Some(signal)) => format!("the server was ended by signal {signal}"),
+            _ => "the server ended".to_owned(),
+        };
+        tracing::warn!(reason, "Server ended");
+        if exited.code != Some(0) {
+            self.shared.broken.send_replace(reason.clone());
+        }
+        self.tell(Input::Exited { reason }).await;
+        if let Some((why, may_wait)) = exit_diagnosis::unusable(&exited.tail).filter(|_| starting) {
+            self.tell(Input::Unusable { reason: why, may_wait }).await;
+        }
+    }
+
+    async fn tell(&self, input: Input) {
+        self.shared.send(Event::Member(Box::new(input))).await;
+    }
+}
+
+async fn greet(shared: &Arc<Shared>, hello: Hello) {
+    for refused in &hello.refused {
+        tracing::info!(refused, "The machine refuses the supervisor something");
+    }
+    shared.takes_in.store(hello.takes_in, Ordering::Relaxed);
+    shared.disowns.store(hello.disowns, Ordering::Relaxed);
+    let empty = match inspect(shared).await {
+        // A swap that was interrupted is finished first: the copy beside it is complete.
+        Ok(Done::Inspected { has_new: true, .. }) if hello.running.is_none() => {
+            let swapped = shared.host().ask(Ask::Run(Job::SwapIn), crate::server::ops::SWAP_IN).await;
+            tracing::info!(?swapped, "Finished an interrupted swap of the data directory");
+            matches!(inspect(shared).await, Ok(Done::Inspected { empty: true, .. }))
+        }
+        Ok(Done::Inspected { empty, .. }) => empty,
+        other => {
+            tracing::warn!(?other, "The data directory cannot be inspected");
+            false
+        }
+    };
+    let armed = hello.armed.map(|(epoch, boot_ns, raw_ns)| {
+        let clocks = Clocks { boot: Duration::from_nanos(boot_ns), raw: Duration::from_nanos(raw_ns) };
+        (Epoch(epoch), Deadline(clocks))
+    });
+    let input = Input::SupervisorUp { nonce: Nonce(hello.nonce), running: hello.running.is_some(), armed, empty };
+    shared.send(Event::Member(Box::new(input))).await;
+}
+
+/// Ends what a former agent may have begun: its outcome is in what is found.
+async fn inspect(shared: &Shared) -> Result<Done, regent_engine::EngineError> {
+    let until = tokio::time::Instant::now() + INSPECT;
+    loop {
+        match shared.host().ask(Ask::Run(Job::Inspect), INSPECT).await {
+            Err(error) if error.fault == Fault::Tool && tokio::time::Instant::now() < until => {
+                tracing::debug!(%error, "The data directory cannot be inspected yet");
+                let _none = shared.host().ask(Ask::CancelJob, INSPECT).await;
+                sleep(INSPECT_AGAIN).await;
+            }
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Keeps the last writable moment across agent restarts, and counts write stalls.
+//!
+//! The moment is the modification time of an empty file. Setting it needs no free space and cannot be torn. It is not synced, so after a
+//! power loss an outage may look longer than it was.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime};
+
+use regent_core::member::Member;
+use regent_node::clock;
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use crate::frontend::metrics::Metrics;
+
+const FILE: &str = "last-writable";
+/// The error of the measurement when all agents restart at once.
+const SAVE_EVERY: Duration = Duration::from_secs(2);
+
+pub(crate) struct OutageLog {
+    path: PathBuf,
+    saving: Option<(Instant, JoinHandle<()>)>,
+    /// How much of [`Member::stalled`] is in the metrics.
+    counted: Duration,
+}
+
+// === impl OutageLog ===
+
+impl OutageLog {
+    /// Tells `member` what the previous agent knew.
+    pub(crate) fn open(directory: &Path, member: &mut Member) -> Self {
+        let path = directory.join(FILE);
+        if let Some(ago_ms) = load(&path) {
+            member.learn_last_writable(clock::now(), ago_ms);
+        }
+        Self { path, saving: None, counted: Duration::ZERO }
+    }
+
+    pub(crate) fn update(&mut self, member: &Member, metrics: &Metrics) {
+        let counted = std::mem::replace(&mut self.counted, member.stalled());
+        metrics.figures.failover.outage(self.counted.saturating_sub(counted));
+        // A hung disk must not collect threads.
+        let is_due = self.saving.as_ref().is_none_or(|(at, task)| at.elapsed() >= SAVE_EVERY && task.is_finished());
+        let last = member.last_writable(clock::now()).filter(|_| is_due);
+        if let Some(moment) = last.and_then(|last| SystemTime::now().checked_sub(Duration::from_millis(last.ago_ms))) {
+            let path = self.path.clone();
+            self.saving = Some((Instant::now(), spawn_blocking(move || save(&path, moment))));
+        }
+    }
+}
+
+/// The age of the saved moment, ms.
+fn load(path: &Path) -> Option<u64> {
+    fs::metadata(path).ok()?.modified().ok()?.elapsed().ok()?.as_millis().try_into().ok()
+}
+
+fn save(path: &Path, moment: SystemTime) {
+    if let Err(error) = File::options().create(true).append(true).open(path).and_then(|file| file.set_modified(moment)) {
+        tracing::debug!(%error, "Cannot save when the cluster last took writes");
+        // Only its owner may set the time, and the agent's user can change. The next attempt creates the file again.
+        let _absent = fs::remove_file(path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_next_agent_finds_the_saved_moment() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(FILE);
+        assert_eq!(load(&path), None);
+        save(&path, SystemTime::now() - Duration::from_secs(42));
+        assert!((42_000..100_000).contains(&load(&path).unwrap()));
+    }
+}

@@ -1,0 +1,8 @@
+//! What the HTTP API, the metrics and the router show of the agent.
+
+pub(crate) mod api_bridge;
+pub(crate) mod api_certificates;
+pub(crate) mod backend;
+pub(crate) mod conditions;
+pub(crate) mod metrics;
+pub(crate) mod proxy_protocol;

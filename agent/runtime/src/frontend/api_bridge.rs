@@ -1,0 +1,108 @@
+//! The API's port is served by other threads than the agent's loop, so that what its clients send never stands before a renewal. What it
+//! asks of the agent that is more than a look at memory is still done at home, where the connections between agents belong.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use regent_api::{ActError, Action, Backend, ServerFacts};
+use regent_core::Settings;
+use regent_core::backup::{BackupStatus, RestoreStatus};
+use regent_core::view::{ClusterView, MemberView, SiteView};
+use serde_json::Value;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+/// A backend whose work is done in the runtime that it was made in.
+pub(crate) struct ApiBridge<B> {
+    home: Handle,
+    backend: Arc<B>,
+}
+
+/// What was begun ends with whoever waits for it.
+struct Errand<T>(JoinHandle<T>);
+
+// === impl ApiBridge ===
+
+impl<B: Backend + 'static> ApiBridge<B> {
+    /// Call it within the runtime where `backend` belongs.
+    pub(crate) fn new(backend: B) -> Self {
+        Self { home: Handle::current(), backend: Arc::new(backend) }
+    }
+
+    /// `None`: the agent ends.
+    async fn run<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        errand: impl FnOnce(Arc<B>) -> F,
+    ) -> Option<T> {
+        let mut errand = Errand(self.home.spawn(errand(Arc::clone(&self.backend))));
+        (&mut errand.0).await.ok()
+    }
+}
+
+#[async_trait]
+impl<B: Backend + 'static> Backend for ApiBridge<B> {
+    fn member(&self) -> MemberView {
+        self.backend.member()
+    }
+
+    fn cluster(&self) -> ClusterView {
+        self.backend.cluster()
+    }
+
+    fn glance(&self) -> ClusterView {
+        self.backend.glance()
+    }
+
+    async fn told_cluster(&self) -> ClusterView {
+        let told = self.run(|backend| async move { backend.told_cluster().await }).await;
+        told.unwrap_or_else(|| self.cluster())
+    }
+
+    fn settings(&self) -> Settings {
+        self.backend.settings()
+    }
+
+    async fn check_settings(&self, settings: &Settings) -> Result<(), ActError> {
+        let settings = settings.clone();
+        self.run(|backend| async move { backend.check_settings(&settings).await }).await.unwrap_or_else(|| Err(ends()))
+    }
+
+    fn server(&self) -> ServerFacts {
+        self.backend.server()
+    }
+
+    fn site(&self) -> SiteView {
+        self.backend.site()
+    }
+
+    fn alive(&self) -> bool {
+        self.backend.alive()
+    }
+
+    async fn backups(&self) -> Option<BackupStatus> {
+        self.run(|backend| async move { backend.backups().await }).await.flatten()
+    }
+
+    async fn restore(&self) -> Result<Option<RestoreStatus>, ActError> {
+        self.run(|backend| async move { backend.restore().await }).await.unwrap_or_else(|| Err(ends()))
+    }
+
+    async fn act(&self, action: Action) -> Result<Value, ActError> {
+        self.run(|backend| async move { backend.act(action).await }).await.unwrap_or_else(|| Err(ends()))
+    }
+
+    fn set_log_level(&self, filter: &str) -> Result<(), String> {
+        self.backend.set_log_level(filter)
+    }
+}
+
+/// It may have been done.
+fn ends() -> ActError {
+    ActError::Unknown("this agent ends: look at another member before you ask again".to_owned())
+}
+
+impl<T> Drop for Errand<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}

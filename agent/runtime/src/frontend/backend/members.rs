@@ -1,0 +1,134 @@
+//! What people have done to single members and their data: removed, left alone, compared, backed up, copied anew.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use regent_api::{ActError, Backend as _};
+use regent_consensus::CallError;
+use regent_core::MemberId;
+use regent_core::message::{PeerReply, PeerRequest, Role};
+use regent_core::verify::{Question, Reply};
+use regent_core::view::MemberView;
+use regent_node::state::backup_status;
+use regent_sys::file::create_shared;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::{ACT, AgentBackend, LEADER, LOOK};
+use crate::membership::members;
+use crate::membership::quorum_loss::Lost;
+
+/// One of several members answers within this.
+const ASK_EACH: Duration = Duration::from_secs(1);
+
+// === impl AgentBackend ===
+
+impl AgentBackend {
+    pub(super) async fn remove(&self, member: MemberId, force: bool, dry_run: bool) -> Result<Value, ActError> {
+        let until = Instant::now() + LEADER;
+        let (leader, reply) = loop {
+            let leader = self.leader().await?;
+            let reply = if leader == self.shared.me {
+                Ok(members::retire(&self.shared, member, force, dry_run).await)
+            } else {
+                self.shared.consensus().call(leader, PeerRequest::Retire { member, force, dry_run }, ACT).await
+            };
+            // Whoever leads no more has done nothing.
+            let moved = matches!(reply, Ok(PeerReply::NotLeader(_)) | Err(CallError::NotLeader(_)));
+            if !moved || Instant::now() >= until {
+                break (leader, reply);
+            }
+            sleep(LOOK).await;
+        };
+        match reply {
+            Ok(PeerReply::Obstacle(None)) if dry_run => {
+                Ok(json!({ "dry_run": true, "message": format!("{member} would be removed") }))
+            }
+            Ok(PeerReply::Obstacle(None)) => Ok(json!({ "result": format!("{member} will be removed") })),
+            Ok(PeerReply::Obstacle(Some(why))) => Err(ActError::Conflict(why)),
+            Ok(PeerReply::NotLeader(_)) => Err(ActError::Unavailable("the Raft leader has changed: ask again".to_owned())),
+            Ok(other) => Err(ActError::Unknown(format!("the leader {leader} answered {other:?}"))),
+            Err(error) if error.outcome_unknown() => Err(ActError::Unknown(error.to_string())),
+            Err(error) => Err(ActError::Unavailable(error.to_string())),
+        }
+    }
+
+    pub(super) async fn recover(&self, member: MemberId, lost: BTreeSet<MemberId>, dry_run: bool) -> Result<Value, ActError> {
+        let me = self.shared.me;
+        if member != me {
+            return Err(ActError::Unavailable(format!("this is {me}: only {member} itself can be told to go on alone")));
+        }
+        let lost = Lost::named(&self.shared, &lost).await.map_err(ActError::Conflict)?;
+        if dry_run {
+            return Ok(
+                json!({ "dry_run": true, "message": format!("the agent of {me} would start again and go on as the only member; a server that is primary is fenced") }),
+            );
+        }
+        lost.give_up(&self.shared).map_err(|error| ActError::Conflict(format!("{error:#}")))?;
+        Ok(json!({ "result": format!("{me} starts again as the only member") }))
+    }
+
+    /// Each replica begins a comparison; whoever does not is named.
+    pub(super) async fn verify(&self, member: Option<MemberId>) -> Result<Value, ActError> {
+        let cluster = self.told_cluster().await;
+        if member.is_some() && member == cluster.primary {
+            return Err(ActError::Conflict("that member is the primary: the others are compared with it".to_owned()));
+        }
+        let replica = |view: &&MemberView| view.role != Role::Witness && cluster.primary != Some(view.id);
+        let wanted =
+            cluster.members.iter().filter(replica).map(|view| view.id).filter(|id| member.is_none_or(|member| member == *id));
+        let (mut begun, mut silent) = (Vec::new(), Vec::new());
+        for id in wanted {
+            let question = Box::new(Question::Begin);
+            let reply = match id == self.shared.me {
+                true => Ok(PeerReply::Verify(Box::new(self.shared.verify.answer(&self.shared, *question).await))),
+                false => self.shared.consensus().call(id, PeerRequest::Verify(question), ASK_EACH).await,
+            };
+            match reply {
+                Ok(PeerReply::Verify(reply)) if *reply == Reply::Begun => begun.push(id),
+                Ok(PeerReply::Verify(reply)) => silent.push(format!("{id}: {reply:?}")),
+                Ok(other) => silent.push(format!("{id}: {other:?}")),
+                Err(error) => silent.push(error.to_string()),
+            }
+        }
+        if begun.is_empty() {
+            let why = if silent.is_empty() { "there is no replica".to_owned() } else { silent.join("; ") };
+            return Err(ActError::Conflict(format!("nothing is compared: {why}")));
+        }
+        Ok(json!({ "result": "begun", "members": begun, "failed": silent }))
+    }
+
+    /// The archive process beside makes it.
+    pub(super) async fn backup(&self) -> Result<Value, ActError> {
+        let status = self
+            .backups()
+            .await
+            .ok_or_else(|| ActError::Conflict("`regent archive` does not run beside this member".to_owned()))?;
+        if !status.doing.is_empty() {
+            return Err(ActError::Conflict(status.doing));
+        }
+        let wanted = self.shared.exchange.join(backup_status::WANTED);
+        create_shared(&wanted).map_err(|error| ActError::Conflict(format!("cannot write {}: {error}", wanted.display())))?;
+        Ok(json!({ "result": "a backup begins: GET /backups tells when it is there" }))
+    }
+
+    pub(super) async fn reinit(&self, member: MemberId, force: bool) -> Result<Value, ActError> {
+        let cluster = self.told_cluster().await;
+        let view = cluster.members.iter().find(|view| view.id == member);
+        let Some(view) = view else { return Err(ActError::Invalid(format!("there is no member {member}"))) };
+        if cluster.primary == Some(member) {
+            return Err(ActError::Conflict(format!("{member} is the primary: switch over first")));
+        }
+        if !force && (view.why_not.is_empty() || view.draining) {
+            return Err(ActError::Conflict(format!("{member} looks healthy: say force to copy it anew all the same")));
+        }
+        if member == self.shared.me {
+            self.shared.reinit().await;
+            return Ok(json!({ "result": "will be copied anew" }));
+        }
+        match self.shared.consensus().call(member, PeerRequest::Reinit, ACT).await {
+            Ok(PeerReply::Done) => Ok(json!({ "result": "will be copied anew" })),
+            other => Err(ActError::Unavailable(format!("{member} did not answer: {other:?}"))),
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Servers that take a client's own address from a router: MariaDB's, where people allow it (`proxy_protocol_networks`) and want it
+//! (`tell_client_addresses`). The former alone may be for a balancer of theirs before the routers.
+//!
+//! Whether one does is asked by the way that clients take. It may change with each start of that server, and one that does not expect to
+//! be told ends the session.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use regent_core::MemberId;
+use regent_core::state::ClusterState;
+use regent_engine::traits::DatabaseEngine;
+use regent_node::config::Config;
+use regent_node::external::split_address;
+use regent_router::RouterHandle;
+use tokio::sync::watch;
+
+use crate::tick;
+
+const LOOK: Duration = Duration::from_secs(10);
+const ANSWER: Duration = Duration::from_secs(2);
+
+/// Tells the router of them, for as long as the agent runs.
+pub(crate) fn keep(
+    config: &Config,
+    engine: &Arc<dyn DatabaseEngine>,
+    state: watch::Receiver<Arc<ClusterState>>,
+    router: RouterHandle,
+) {
+    if !config.tell_client_addresses {
+        return;
+    }
+    let engine = Arc::clone(engine);
+    tokio::spawn(async move {
+        let mut known = BTreeSet::new();
+        loop {
+            let servers = servers(&state.borrow());
+            let takes = ask(engine.as_ref(), servers, &known).await;
+            if takes != known {
+                tracing::info!(servers = ?takes, "Clients' own addresses are told to these servers");
+                router.tell_origins(takes.clone());
+                known = takes;
+            }
+            tick::rest(LOOK).await;
+        }
+    });
+}
+
+fn servers(state: &ClusterState) -> Vec<(MemberId, String)> {
+    state.databases().map(|(member, info)| (member, info.database_address.clone())).collect()
+}
+
+async fn ask(engine: &dyn DatabaseEngine, servers: Vec<(MemberId, String)>, known: &BTreeSet<String>) -> BTreeSet<String> {
+    let mut takes = BTreeSet::new();
+    let Some(proxy) = engine.proxy_protocol() else { return takes };
+    for (member, address) in servers {
+        let Ok((host, port)) = split_address(&address) else { continue };
+        // One that does not answer is as it was.
+        let told = proxy.takes_origins(member, (&host, port), ANSWER).await;
+        if told.unwrap_or_else(|_| known.contains(&address)) {
+            takes.insert(address);
+        }
+    }
+    takes
+}

@@ -1,0 +1,16 @@
+//! The agent: an event loop around the decisions of `regent-core`, and the tasks that carry them out.
+
+mod compat;
+mod data;
+mod event_loop;
+mod frontend;
+mod kubernetes;
+mod membership;
+mod security;
+mod server;
+mod shared;
+mod standby;
+mod start;
+mod tick;
+
+pub use start::run;

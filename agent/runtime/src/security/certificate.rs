@@ -1,0 +1,60 @@
+//! The member's certificate: taken anew whenever its files change, so that nobody has to restart an agent for it.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use regent_consensus::{Tls, TlsError};
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+use crate::tick;
+
+/// Between two looks at the files.
+const LOOK: Duration = Duration::from_secs(5);
+/// One that the agent issues for itself is made anew after this, whatever its files say.
+const RENEW: Duration = Duration::from_secs(24 * 3600);
+
+/// Keeps `tls` as its files are. Files that do not fit together, since only some were replaced so far, change nothing.
+pub(crate) fn keep(tls: Tls) {
+    tokio::spawn(async move {
+        let files = tls.files();
+        let (mut taken, mut at) = (contents(&files).await, Instant::now());
+        let mut said = String::new();
+        loop {
+            tick::rest(LOOK).await;
+            let found = contents(&files).await;
+            if found == taken && at.elapsed() < RENEW {
+                continue;
+            }
+            match reload(&tls).await {
+                Ok(()) => {
+                    let view = tls.view();
+                    tracing::info!(
+                        signed_by = view.signed_by,
+                        believes = view.believes.join(", "),
+                        "The certificate was taken anew"
+                    );
+                    (taken, at) = (found, Instant::now());
+                    said.clear();
+                }
+                Err(why) if why != said => {
+                    tracing::warn!(why, "The certificate stays as it was until its files fit together");
+                    said = why;
+                }
+                Err(_) => {}
+            }
+        }
+    });
+}
+
+/// A file that cannot be read is as good as another one: the reload says why.
+async fn contents(files: &[PathBuf]) -> Vec<Option<Vec<u8>>> {
+    let files = files.to_vec();
+    spawn_blocking(move || files.iter().map(|file| std::fs::read(file).ok()).collect()).await.unwrap_or_default()
+}
+
+async fn reload(tls: &Tls) -> Result<(), String> {
+    let tls = tls.clone();
+    let reloaded = spawn_blocking(move || tls.reload()).await.map_err(|error| error.to_string())?;
+    reloaded.map_err(|error: TlsError| error.to_string())
+}

@@ -1,0 +1,72 @@
+//! Distributes the database CA among the members, over the agents' mutual TLS.
+//!
+//! It is not in the Raft log, which older agents must be able to read. To get exactly one CA, only the database member with the lowest id
+//! creates it, and only after every other one has answered that it has none.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use regent_core::MemberId;
+use regent_core::message::{PeerReply, PeerRequest};
+use regent_engine::DatabaseCa;
+use regent_node::state::database_ca::{DISK_DEADLINE, load};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use crate::shared::Shared;
+
+const PEER_DEADLINE: Duration = Duration::from_millis(500);
+
+/// Answers another member's request. A witness has no use for the key.
+pub(crate) async fn answer(shared: &Shared, from: MemberId) -> PeerReply {
+    if !databases(shared).contains(&from) {
+        return PeerReply::Failed(format!("{from} is not a member with a database"));
+    }
+    match load(&shared.home).await {
+        Ok(ca) => PeerReply::DatabaseCa(ca.map(|ca| ca.pem().reveal().to_owned())),
+        Err(error) => PeerReply::Failed(format!("cannot read the database CA: {error}")),
+    }
+}
+
+/// Loads, fetches or creates the CA. `None`: try again later.
+pub(crate) async fn obtain(shared: &Shared) -> io::Result<Option<DatabaseCa>> {
+    if let Some(ca) = load(&shared.home).await? {
+        return Ok(Some(ca));
+    }
+    let members = databases(shared);
+    let ask = async |id: MemberId| shared.consensus().call(id, PeerRequest::DatabaseCa, PEER_DEADLINE).await.ok();
+    let replies = join_all(members.iter().copied().filter(|id| *id != shared.me).map(ask)).await;
+    let Some(ca) = choose(&replies, members.iter().min() == Some(&shared.me)).transpose()? else { return Ok(None) };
+    let directory = shared.home.clone();
+    timeout(DISK_DEADLINE, spawn_blocking(move || ca.save(&directory).map(|()| Some(ca)))).await??
+}
+
+fn choose(replies: &[Option<PeerReply>], may_create: bool) -> Option<io::Result<DatabaseCa>> {
+    let existing = replies.iter().find_map(|reply| match reply {
+        Some(PeerReply::DatabaseCa(Some(pem))) => Some(DatabaseCa::from_pem(pem)),
+        _ => None,
+    });
+    let none_exists = replies.iter().all(|reply| matches!(reply, Some(PeerReply::DatabaseCa(None))));
+    existing.or_else(|| (may_create && none_exists).then(DatabaseCa::generate))
+}
+
+fn databases(shared: &Shared) -> Vec<MemberId> {
+    shared.consensus().state().borrow().state.databases().map(|(id, _)| id).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_second_ca_is_created_while_a_member_may_have_one() {
+        let lacks = || Some(PeerReply::DatabaseCa(None));
+        assert!(choose(&[lacks(), None], true).is_none(), "one member is unreachable");
+        assert!(choose(&[lacks(), lacks()], false).is_none(), "another member creates it");
+        let first = choose(&[lacks(), lacks()], true).unwrap().unwrap();
+        let has = Some(PeerReply::DatabaseCa(Some(first.pem().reveal().to_owned())));
+        assert_eq!(choose(&[None, has], true).unwrap().unwrap().certificate(), first.certificate());
+    }
+}

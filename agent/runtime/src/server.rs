@@ -1,0 +1,13 @@
+//! Operations and probes on the local database server.
+
+pub(crate) mod clone_stream;
+pub(crate) mod commit_throttle;
+pub(crate) mod counters;
+pub(crate) mod cpu_saturation;
+pub(crate) mod dead_clients;
+pub(crate) mod drain;
+pub(crate) mod ops;
+pub(crate) mod preflight;
+pub(crate) mod probes;
+pub(crate) mod scheduled_events;
+pub(crate) mod verify;

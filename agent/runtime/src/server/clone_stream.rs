@@ -1,0 +1,202 @@
+//! Copies that travel between agents: MariaDB's donor cannot serve one by itself, so the agents carry the stream.
+//!
+//! ```text
+//!   donor:      tool ── FIFO ──► agent ── mTLS ──►
+//!   recipient:                   ──► agent ── FIFO ──► tool
+//! ```
+
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use regent_core::MemberId;
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{EngineError, Fault};
+use regent_supervisor::protocol::{Ask, Done};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::unix::pipe;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::shared::Shared;
+
+/// Bytes of one chunk.
+const CHUNK: usize = 64 << 10;
+/// Longest silence of a stream: the donor's tool may wait for a statement that changes a table, a slow volume may hold ours up. A machine
+/// that is gone is noticed by its connection, and a tool that has ended by its pipe.
+const STALL: Duration = Duration::from_secs(1800);
+/// A tool opens its pipe within this.
+const OPENS: Duration = Duration::from_secs(60);
+/// A donor's server answers within this, or gives no copy now.
+const ANSWERS: Duration = Duration::from_secs(1);
+/// It applies in another way within this.
+const PREPARES: Duration = Duration::from_secs(5);
+/// Longest copy: bounds a tool that never ends.
+const COPY_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
+
+static NUMBER: AtomicU64 = AtomicU64::new(0);
+
+/// A stream on its way into a FIFO; ends, and removes it, when dropped.
+pub(crate) struct Pump {
+    /// From which the tool reads.
+    pub(crate) fifo: PathBuf,
+    task: JoinHandle<()>,
+}
+
+// === impl Pump ===
+
+impl Drop for Pump {
+    fn drop(&mut self) {
+        self.task.abort();
+        // A FIFO that stays behind is harmless; the next one has another name.
+        let _gone = std::fs::remove_file(&self.fifo);
+    }
+}
+
+/// Asks the donor for its stream, where the engine needs one.
+pub(crate) async fn fetch(
+    shared: &Arc<Shared>,
+    engine: &dyn DatabaseEngine,
+    donor: MemberId,
+) -> Result<Option<Pump>, EngineError> {
+    let fifo = fifo_path(&shared.run_dir, "fetch");
+    if engine.donation(&fifo).is_none() {
+        return Ok(None);
+    }
+    let error = |detail: String| EngineError::new("fetch a copy", Fault::Unreachable, detail);
+    make_fifo(&fifo).map_err(|failure| error(format!("cannot make {}: {failure}", fifo.display())))?;
+    let mut donation =
+        shared.consensus().fetch_donation(donor, Duration::from_secs(10)).await.map_err(|failure| error(failure.to_string()))?;
+    let path = fifo.clone();
+    let task = tokio::spawn(async move {
+        let pumped: io::Result<()> = async {
+            let mut sender = open_sender(&path).await?;
+            while let Some(chunk) = timeout(STALL, donation.chunk()).await.map_err(io::Error::other)?? {
+                timeout(STALL, sender.write_all(&chunk)).await.map_err(io::Error::other)??;
+            }
+            Ok(())
+        }
+        .await;
+        if let Err(error) = pumped {
+            tracing::warn!(%error, "The copy's stream broke");
+        }
+    });
+    Ok(Some(Pump { fifo, task }))
+}
+
+/// Gives a copy of the local server.
+pub(crate) async fn donate(
+    shared: Arc<Shared>,
+    engine: Arc<dyn DatabaseEngine>,
+    to: MemberId,
+) -> Result<mpsc::Receiver<io::Result<Bytes>>, String> {
+    let fifo = fifo_path(&shared.run_dir, "donate");
+    let Some(job) = engine.donation(&fifo) else { return Err("this engine's servers serve copies themselves".to_owned()) };
+    // The supervisor runs one job at a time: who comes second is told so at once instead of waiting for a stream.
+    let giving = Giving::begin(&shared, &fifo).ok_or("another copy is being given: ask again later")?;
+    // A tool that meets a server which is still starting may wait for it, and hold the receiver of the copy up meanwhile.
+    if let Err(error) = engine.status(ANSWERS).await {
+        return Err(format!("the server does not answer, ask again later: {error}"));
+    }
+    if let Err(error) = make_fifo(&fifo) {
+        return Err(format!("cannot make {}: {error}", fifo.display()));
+    }
+    // Pipe and socket even the flow out; what stood in line here would stay with the agent for good.
+    let (sender, chunks) = mpsc::channel(1);
+    if let Err(error) = engine.donates(true, PREPARES).await {
+        return Err(format!("the server gives no copy now, ask again later: {error}"));
+    }
+    tracing::info!(%to, "Giving a copy");
+    tokio::spawn(async move {
+        let reader = read_fifo(&fifo, sender.clone());
+        let job = async { shared.host().ask(Ask::Run(job), COPY_MAX).await };
+        let (read, done) = tokio::join!(reader, job);
+        let failure = match (&read, &done) {
+            (Err(error), _) => Some(format!("the stream broke: {error}")),
+            (_, Ok(Done::JobDone { code: 0, .. })) => None,
+            (_, Ok(Done::JobDone { code, tail })) => Some(format!("the tool ended with {code}: {tail}")),
+            (_, Ok(other)) => Some(format!("unexpected reply {other:?}")),
+            (_, Err(error)) => Some(error.to_string()),
+        };
+        if let Err(error) = engine.donates(false, PREPARES).await {
+            tracing::warn!(%error, "This replica may apply more slowly until it follows anew");
+        }
+        if let Some(failure) = failure {
+            tracing::warn!(failure, "The copy failed");
+            let _gone = sender.send(Err(io::Error::other(failure))).await;
+        }
+        drop(giving);
+    });
+    Ok(chunks)
+}
+
+/// The one copy that is given at a time.
+struct Giving {
+    shared: Arc<Shared>,
+    fifo: PathBuf,
+}
+
+// === impl Giving ===
+
+impl Giving {
+    fn begin(shared: &Arc<Shared>, fifo: &Path) -> Option<Self> {
+        let was_free = !shared.donating.swap(true, Ordering::Relaxed);
+        was_free.then(|| Self { shared: Arc::clone(shared), fifo: fifo.to_owned() })
+    }
+}
+
+impl Drop for Giving {
+    fn drop(&mut self) {
+        self.shared.donating.store(false, Ordering::Relaxed);
+        let _gone = std::fs::remove_file(&self.fifo);
+    }
+}
+
+async fn read_fifo(fifo: &Path, sender: mpsc::Sender<io::Result<Bytes>>) -> io::Result<()> {
+    let mut reader = pipe::OpenOptions::new().open_receiver(fifo)?;
+    let begun = Instant::now();
+    let mut buffer = vec![0; CHUNK];
+    let mut any = false;
+    loop {
+        let length = timeout(STALL, reader.read(&mut buffer)).await.map_err(io::Error::other)??;
+        if length == 0 {
+            // Without a writer a FIFO reads as ended: the tool may not have opened it yet.
+            if any || begun.elapsed() > OPENS {
+                return Ok(());
+            }
+            sleep(Duration::from_millis(10)).await;
+            continue;
+        }
+        any = true;
+        if sender.send(Ok(Bytes::copy_from_slice(&buffer[..length]))).await.is_err() {
+            return Err(io::Error::other("the other side is gone"));
+        }
+    }
+}
+
+async fn open_sender(path: &Path) -> io::Result<pipe::Sender> {
+    let until = Instant::now() + OPENS;
+    loop {
+        match pipe::OpenOptions::new().open_sender(path) {
+            Ok(sender) => return Ok(sender),
+            // ENXIO: nobody reads yet.
+            Err(error) if error.raw_os_error() == Some(6) && Instant::now() < until => sleep(Duration::from_millis(10)).await,
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+fn fifo_path(run_dir: &Path, what: &str) -> PathBuf {
+    run_dir.join(format!("{what}-{}-{}.fifo", std::process::id(), NUMBER.fetch_add(1, Ordering::Relaxed)))
+}
+
+fn make_fifo(path: &Path) -> io::Result<()> {
+    rustix::fs::mknodat(rustix::fs::CWD, path, rustix::fs::FileType::Fifo, rustix::fs::Mode::from_raw_mode(0o666), 0)?;
+    // The tool runs as the server's user; the directory is private to the member.
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))
+}

@@ -1,0 +1,22 @@
+//! Closes client sessions during the drain period of a former primary ([`regent_core::member::Member::is_draining`]).
+
+use std::time::Duration;
+
+use super::probes::Prober;
+
+const INTERVAL: Duration = Duration::from_millis(100);
+
+// === impl Prober ===
+
+impl Prober {
+    /// Ends with the runtime.
+    pub(crate) async fn drain(self) {
+        let mut draining = self.shared.draining.subscribe();
+        while draining.wait_for(|draining| *draining).await.is_ok() {
+            if let Err(error) = self.engine.close_clients(self.deadline()).await {
+                tracing::debug!(%error, "Client sessions may remain on the former primary");
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! The end of writes and of the server: handed over, fenced, stopped, killed.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use regent_core::member::OpOutcome;
+use regent_core::settings::Acknowledge;
+use regent_engine::{Demoted, EngineError};
+use regent_supervisor::protocol::{Ask, Done};
+use tokio::time::{sleep, timeout};
+
+use super::{DEMOTE, Operator, SHORT};
+use crate::shared::Shared;
+
+/// While a server stops, the agent's own connections are ended this often.
+const DISCONNECT_EACH: Duration = Duration::from_millis(200);
+
+// === impl Operator ===
+
+impl Operator {
+    pub(super) async fn demote(&self) -> Result<OpOutcome, EngineError> {
+        match self.engine.demote(DEMOTE).await? {
+            Demoted::Fenced(position) => Ok(OpOutcome::Final { position: Some(position), stopped: false }),
+            Demoted::StopIt => {
+                let host = self.shared.host();
+                let how = self.engine.stop_mode();
+                let kill_after_ms = millis(DEMOTE);
+                host.ask(Ask::Stop { how, kill_after_ms }, DEMOTE + SHORT).await?;
+                let position = self.engine.stopped_position(host).await.unwrap_or_else(|error| {
+                    tracing::warn!(%error, "The final position cannot be read");
+                    None
+                });
+                Ok(OpOutcome::Final { position, stopped: true })
+            }
+        }
+    }
+
+    pub(super) async fn soft_fence(&self) -> Result<OpOutcome, EngineError> {
+        let settings = self.state.borrow().settings.clone();
+        let time = Duration::from_millis(settings.stop_budget_ms.saturating_sub(settings.kill_budget_ms));
+        self.engine.soft_fence(time).await.map(|()| OpOutcome::Done)
+    }
+
+    /// Where only the kernel may have what was received: what is applied is on disk, and needs no memory after the machine's restart.
+    pub(super) async fn settle_and_stop(&self) -> Result<OpOutcome, EngineError> {
+        if let Some(binlog) = self.engine.binlog_replication()
+            && let Err(error) = binlog.hand_on(false, SHORT).await
+        {
+            tracing::debug!(%error, "An older agent might not set this server right by itself");
+        }
+        let unsynced = self.state.borrow().settings.acknowledge == Acknowledge::Memory;
+        let settled = if unsynced { self.freeze(None).await.ok() } else { None };
+        self.stop().await?;
+        Ok(settled.unwrap_or(OpOutcome::Done))
+    }
+
+    pub(super) async fn stop(&self) -> Result<(), EngineError> {
+        let how = self.engine.stop_mode();
+        let kill_after_ms = millis(self.stop_patience);
+        let mut stopped = pin!(self.shared.host().ask(Ask::Stop { how, kill_after_ms }, self.stop_patience + SHORT));
+        loop {
+            // Again and again: a probe may have come back in before the server's doors were shut.
+            match timeout(DISCONNECT_EACH, &mut stopped).await {
+                Ok(result) => return result.map(|_| ()),
+                Err(_) => {
+                    self.engine.disconnect();
+                    self.shared.verify.disconnect();
+                }
+            }
+        }
+    }
+}
+
+/// Asks the supervisor to kill, until it has: nothing may keep a fence from happening. Returns whether there was a server, whose
+/// exit follows then; `None` if the supervisor did not do it.
+pub(crate) async fn kill(shared: &Shared) -> Option<bool> {
+    let mut pause = Duration::from_millis(20);
+    for _ in 0..20 {
+        match timeout(SHORT, shared.host().ask(Ask::Kill, SHORT)).await {
+            Ok(Ok(Done::Stopped(exited))) => return Some(exited.is_some()),
+            Ok(Ok(_)) => return Some(true),
+            Ok(Err(error)) => tracing::error!(%error, "The supervisor did not kill"),
+            Err(_) => tracing::error!("The supervisor does not answer"),
+        }
+        sleep(pause).await;
+        pause = (pause * 2).min(Duration::from_secs(1));
+    }
+    None
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

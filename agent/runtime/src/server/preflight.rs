@@ -1,0 +1,144 @@
+//! Runs the checks before a switchover ([`regent_core::preflight`]), and answers those of other agents.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use regent_consensus::CallError;
+use regent_core::member::Input;
+use regent_core::message::{PeerReply, PeerRequest};
+use regent_core::preflight::{self, Check, LIMIT, Readiness};
+use regent_core::state::Phase;
+use regent_core::{MemberId, Position};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{EngineError, Status};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::event_loop::Event;
+use crate::shared::Shared;
+
+const POLL: Duration = Duration::from_millis(25);
+/// Deadline of one query.
+const QUERY: Duration = Duration::from_secs(1);
+/// Pause between two attempts of a primary that is shutting down.
+const RETRY: Duration = Duration::from_millis(200);
+/// So many blockers are named.
+const NAMED: usize = 3;
+
+/// What the checks need. A witness has no engine.
+#[derive(Clone)]
+pub(crate) struct Preflight {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) engine: Option<Arc<dyn DatabaseEngine>>,
+}
+
+// === impl Preflight ===
+
+impl Preflight {
+    /// What would stall a switchover to `to`, or to the best candidate. Whether one is allowed at all is for the coordinator to say.
+    pub(crate) async fn blocker(&self, to: Option<MemberId>) -> Option<String> {
+        let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+        let replicas = preflight::replicas(&state, to);
+        let primary = state.primary.as_ref().filter(|primary| primary.phase == Phase::Serving && !replicas.is_empty())?.member;
+        let position = match self.ask(primary, Check::Primary).await? {
+            Readiness::Ready(position) => position,
+            Readiness::Blocked(reason) => return Some(preflight::describe(&state, primary, &reason)),
+        };
+        let mut checks = JoinSet::new();
+        for id in replicas {
+            let (this, check) = (self.clone(), Check::Replica(position.clone()));
+            checks.spawn(async move { (id, this.ask(id, check).await) });
+        }
+        let mut blocked = BTreeMap::new();
+        for (id, readiness) in checks.join_all().await {
+            if let Some(Readiness::Blocked(reason)) = readiness {
+                blocked.insert(id, reason);
+            }
+        }
+        preflight::blocker(&state, to, &blocked)
+    }
+
+    /// A primary that must stop within `patience` waits up to half of it for a switchover without a stall.
+    pub(crate) async fn leave(self, patience: Duration) {
+        let began = Instant::now();
+        let ready = async {
+            while self.blocker(None).await.is_some() {
+                sleep(RETRY).await;
+            }
+        };
+        if timeout(patience / 2, ready).await.is_err() {
+            tracing::warn!("A switchover may stall writes, but this member has to stop");
+        }
+        let patience = patience.saturating_sub(began.elapsed());
+        self.shared.send(Event::Member(Box::new(Input::Leave { patience }))).await;
+    }
+
+    /// `None`: the member's agent is too old to check.
+    async fn ask(&self, member: MemberId, check: Check) -> Option<Readiness> {
+        if member == self.shared.me {
+            return Some(answer(self.engine.as_deref(), check).await);
+        }
+        match self.shared.consensus().call(member, PeerRequest::Preflight(check), LIMIT + QUERY).await {
+            Ok(PeerReply::Preflight(readiness)) => Some(readiness),
+            Ok(_) | Err(CallError::Refused { .. }) => None,
+            Err(error) => Some(Readiness::Blocked(format!("its agent does not answer ({error})"))),
+        }
+    }
+}
+
+/// Checks the local server.
+pub(crate) async fn answer(engine: Option<&dyn DatabaseEngine>, check: Check) -> Readiness {
+    let Some(engine) = engine else { return Readiness::Blocked("a witness has no database".to_owned()) };
+    let checked = match check {
+        Check::Primary => check_primary(engine).await,
+        Check::Replica(position) => check_replica(engine, &position).await,
+    };
+    checked.unwrap_or_else(|error| Readiness::Blocked(format!("its server does not answer ({error})")))
+}
+
+/// Waits for the writes that are running now, as a demotion would, but without holding up new ones.
+async fn check_primary(engine: &dyn DatabaseEngine) -> Result<Readiness, EngineError> {
+    let until = Instant::now() + LIMIT;
+    // A maintenance script may have disabled an event just now.
+    super::scheduled_events::record(engine).await;
+    let mut writers = engine.writers(QUERY).await?;
+    while !writers.is_empty() && Instant::now() < until {
+        sleep(POLL).await;
+        let before = std::mem::replace(&mut writers, engine.writers(QUERY).await?);
+        writers.retain(|writer| before.iter().any(|earlier| earlier.key == writer.key));
+    }
+    let lasting: Vec<_> =
+        writers.into_iter().filter(|writer| writer.is_lasting).map(|writer| writer.description).take(NAMED).collect();
+    if lasting.is_empty() {
+        return Ok(Readiness::Ready(engine.status(QUERY).await?.position));
+    }
+    Ok(Readiness::Blocked(lasting.join(", ")))
+}
+
+async fn check_replica(engine: &dyn DatabaseEngine, position: &Position) -> Result<Readiness, EngineError> {
+    let until = Instant::now() + LIMIT;
+    loop {
+        let status = engine.status(QUERY).await?;
+        if status.position.contains(position) && status.applied() >= Some(position.amount()) {
+            return Ok(Readiness::Ready(status.position));
+        }
+        if Instant::now() >= until {
+            return Ok(Readiness::Blocked(why_behind(&status, &engine.replay_blockers(QUERY).await?)));
+        }
+        sleep(POLL).await;
+    }
+}
+
+fn why_behind(status: &Status, blockers: &[String]) -> String {
+    let Some(receiver) = &status.receiver else { return "it does not replicate yet".to_owned() };
+    let size = |bytes: u64| format!("{:.1} MB", bytes as f64 / 1e6);
+    match (receiver.unapplied, receiver.unapplied_bytes) {
+        _ if !blockers.is_empty() => format!("replay is blocked, probably by {}", blockers.join(" or ")),
+        _ if !receiver.error.is_empty() => format!("replication fails ({})", receiver.error),
+        (Some(count @ 1..), Some(bytes)) => format!("{count} transaction(s), {} left to apply", size(bytes)),
+        (None, Some(bytes @ 1..)) => format!("{} of WAL left to replay", size(bytes)),
+        (None, None) => "replication is delayed on purpose".to_owned(),
+        _ => "it has not received the latest transactions yet".to_owned(),
+    }
+}

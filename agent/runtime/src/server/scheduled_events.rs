@@ -1,0 +1,32 @@
+//! Periodically has the primary record which scheduled events are disabled.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use regent_engine::traits::DatabaseEngine;
+
+use super::probes::Prober;
+use crate::tick;
+
+const PERIOD: Duration = Duration::from_secs(2);
+/// Short, because the health probes share the connection.
+const DEADLINE: Duration = Duration::from_millis(500);
+
+pub(crate) async fn record(engine: &dyn DatabaseEngine) {
+    if let Some(binlog) = engine.binlog_replication()
+        && let Err(error) = binlog.record_events(DEADLINE).await
+    {
+        tracing::debug!(%error, "The disabled events are recorded later");
+    }
+}
+
+impl Prober {
+    pub(crate) async fn scheduled_events(self) {
+        loop {
+            tick::rest(PERIOD).await;
+            if self.shared.serving.load(Ordering::Relaxed) {
+                record(&*self.engine).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! A person asks the cluster to take the writes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use regent_api::ActError;
+use regent_core::logical::{Note, Stage, cutover};
+use regent_engine::EngineError;
+use regent_engine::postgres::Logical;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::migration::{Migration, Standing};
+use crate::shared::Shared;
+
+/// A turn that is under way ends within this, unless it copies.
+const TURN: Duration = Duration::from_secs(2);
+/// The API waits a little longer for an answer.
+const ANSWERED: Duration = Duration::from_secs(9);
+
+/// `lost`: without the old server. It goes on to its end, whether or not anybody waits.
+pub(crate) async fn take_over(shared: &Arc<Shared>, lost: bool, dry_run: bool) -> Result<Value, ActError> {
+    if !shared.serving.load(Relaxed) {
+        return Err(ActError::Unavailable("this member is not the primary: ask that one".to_owned()));
+    }
+    let shared = Arc::clone(shared);
+    let task = tokio::spawn(async move {
+        let busy = || ActError::Conflict(shared.moving_in.warning().unwrap_or_else(|| "the move has only just begun".to_owned()));
+        let mover = shared.moving_in.mover.get().ok_or_else(busy)?;
+        shared.moving_in.is_awaited.send_replace(!dry_run);
+        let locked = timeout(TURN, mover.lock()).await;
+        shared.moving_in.is_awaited.send_replace(false);
+        let mover = locked.map_err(|_| busy())?;
+        let (logical, note) = mover.take_up(&shared).await.map_err(refused)?;
+        let note = note.ok_or_else(busy)?;
+        see_ready(&shared, &mover, &logical, &note, lost).await.inspect_err(|_| shared.moving_in.due.notify_one())?;
+        if dry_run {
+            let what = if lost { "would give up" } else { "would close" };
+            return Ok(json!({ "dry_run": true, "message": format!("{what} {}, and take its writes", mover.address()) }));
+        }
+        let done = carry_out(&shared, &mover, &logical, &note, lost).await;
+        shared.moving_in.due.notify_one();
+        done
+    });
+    let unknown = || ActError::Unknown("the take-over goes on: `regentctl list` tells who takes the writes".to_owned());
+    timeout(ANSWERED, task).await.ok().and_then(Result::ok).unwrap_or_else(|| Err(unknown()))
+}
+
+fn refused(error: EngineError) -> ActError {
+    ActError::Conflict(error.to_string())
+}
+
+async fn see_ready(shared: &Shared, mover: &Migration, logical: &Logical, note: &Note, lost: bool) -> Result<(), ActError> {
+    let obstacle = match cutover::obstacle(note.stage, lost) {
+        Some(why) => Some(why),
+        None if lost => lost_obstacle(logical, note).await.map_err(refused)?,
+        None => match mover.standing(shared, logical, note).await.map_err(refused)? {
+            Standing::Due(step) => Some(step.to_string()),
+            Standing::Stopped(_, what) | Standing::Unverified(what) | Standing::Waits(what) => Some(what),
+            Standing::Follows(_) => None,
+        },
+    };
+    obstacle.map_or(Ok(()), |why| Err(ActError::Conflict(why)))
+}
+
+async fn lost_obstacle(logical: &Logical, note: &Note) -> Result<Option<String>, EngineError> {
+    let (source_answers, mut progress) = (logical.is_there().await?, BTreeMap::new());
+    for database in note.copies.keys().filter(|_| !source_answers) {
+        progress.extend(logical.progress(database).await?.map(|here| (database.as_str(), here)));
+    }
+    Ok(cutover::obstacle_without_source(note, source_answers, &progress))
+}
+
+async fn carry_out(shared: &Shared, mover: &Migration, logical: &Logical, note: &Note, lost: bool) -> Result<Value, ActError> {
+    let address = mover.address();
+    tracing::info!(address, lost, "Taking over");
+    let taken = match lost {
+        true => logical.take_over_lost(note).await.map(|note| (note, None)),
+        false => logical.take_over(note).await.map(|(note, closed)| (note, Some(closed))),
+    };
+    let (taken, closed) = match taken {
+        Ok(taken) => taken,
+        Err(error) => return Err(give_back(logical, &error).await),
+    };
+    if let Err(error) = logical.renew_sessions(&taken).await {
+        tracing::warn!(%error, "Sessions from before the take-over are ended at the next turn");
+    }
+    shared.moving_in.say(None);
+    let gap_ms = closed.map(|at| at.elapsed().as_millis());
+    tracing::info!(address, gap_ms, "The cluster has taken over");
+    let message = match gap_ms {
+        Some(gap_ms) => format!("take-over served: nobody could write for {gap_ms} ms\n{address} is closed and stays so"),
+        None => format!("take-over served: what {address} had not sent is lost, and it is closed if it comes back"),
+    };
+    Ok(json!({ "message": message, "gap_ms": gap_ms, "from": address }))
+}
+
+/// At once, for nobody can write meanwhile. What cannot be done now the next turn does.
+async fn give_back(logical: &Logical, why: &EngineError) -> ActError {
+    tracing::warn!(error = %why, "The take-over has failed");
+    let is_open = match logical.note().await {
+        Ok(Some(note)) if note.stage == Stage::Following => true,
+        Ok(Some(note)) if cutover::needs_rollback(note.stage) => logical.give_back(&note).await.is_ok(),
+        _ => false,
+    };
+    match is_open {
+        true => ActError::Conflict(format!("the take-over was given up, and the old server goes on: {why}")),
+        false => ActError::Unknown(format!("{why}: `regentctl list` tells in a moment who takes the writes")),
+    }
+}
