@@ -8,7 +8,7 @@ use regent_dataops::migrate::{adopt, online};
 use regent_dataops::{archiver, backup, restore, upgrade};
 use regent_node::config::ignored_files;
 use regent_node::logs::LogFormat;
-use regent_node::pod::{existing_data, install, old_binaries, state_dir};
+use regent_node::pod::{existing_data, install, old_binaries, ownership};
 use regent_node::server::temporary;
 use regent_node::{config, logs, pod, setup};
 use regent_supervisor::{Namespace, Options};
@@ -198,12 +198,12 @@ fn main() -> ExitCode {
             old_binaries::carry(&program, &target).map(|version| println!("PostgreSQL {version} is in {}", target.display()))
         }
         Command::Folder { share: true, path, .. } => {
-            state_dir::clear(&path);
-            state_dir::share(&path).map_err(anyhow::Error::from)
+            ownership::clear(&path);
+            ownership::share(&path).map_err(anyhow::Error::from)
         }
-        Command::Folder { share: false, or_group, early, path } => state_dir::take(&path, "database", or_group).and_then(|()| {
-            state_dir::clear(&path);
-            if early { Ok(()) } else { state_dir::close(&path).map_err(anyhow::Error::from) }
+        Command::Folder { share: false, or_group, early, path } => ownership::take(&path, "database", or_group).and_then(|()| {
+            ownership::clear(&path);
+            if early { Ok(()) } else { ownership::close(&path).map_err(anyhow::Error::from) }
         }),
     };
     match result {

@@ -2,35 +2,29 @@
 //!
 //! A process of its own (`regent-controller databases`) with rights of its own: without it everything that runs goes on.
 
-pub mod act;
+pub mod apply;
 pub mod backup;
+mod compat;
 pub mod connection;
 pub mod defaults;
-pub mod figures;
-mod former;
-mod identity;
 pub mod kind;
-pub mod look;
-mod major;
-pub mod origin;
+pub mod metrics;
+pub mod observe;
+pub mod observed;
 mod passwords;
 pub mod plan;
-mod recovery;
 pub mod restore;
 mod rollout;
-mod room;
 mod scale;
-mod schedule;
-pub mod snapshots;
-pub mod state;
-pub mod switch;
+pub(crate) mod storage;
+pub mod switchover;
 pub mod template;
 pub mod tune;
 pub mod upgrade;
-mod volume;
 pub mod watch;
 mod window;
 
+pub use compat::*;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
 

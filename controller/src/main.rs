@@ -1,20 +1,13 @@
 //! `regent-controller`: the injection webhook, and the objects of each cluster.
 
-mod args;
-mod check;
-mod databases;
-mod logs;
-mod resting;
-mod run;
-mod signals;
-mod token;
+mod cmd;
 
 use std::process::ExitCode;
 
 use clap::Parser;
+use cmd::args::{Args, Command};
+use cmd::{check, databases, logs, rest, run, token};
 use regent_controller::database;
-
-use args::{Args, Command};
 
 fn main() -> ExitCode {
     let args = Args::parse();
@@ -31,7 +24,7 @@ fn main() -> ExitCode {
         Some(Command::Inject(inject)) => check::inject(&inject),
         Some(Command::Kinds) => kinds(),
         Some(Command::Databases(args)) => serve(args.log_format, databases::run(*args)),
-        Some(Command::Rest(args)) => serve(args.log_format, resting::run(*args)),
+        Some(Command::Rest(args)) => serve(args.log_format, rest::run(*args)),
         Some(Command::Run(args)) => serve(args.log_format, run::run(*args)),
         None => serve(args.run.log_format, run::run(args.run)),
     };

@@ -17,6 +17,7 @@ mod upstream;
 
 use std::sync::Arc;
 
+use answer::{backup, connection, database};
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Bytes, Incoming};
@@ -24,18 +25,17 @@ use hyper::header::{ALLOW, AUTHORIZATION, HeaderMap, HeaderValue, LOCATION};
 use hyper::{Request, StatusCode};
 use jiff::Timestamp;
 use kube::Client;
+use problem::Problem;
+use route::{Ask, Place};
 use serde_json::{Map, Value, json};
 use tokio::sync::Semaphore;
+use upstream::{Kind, Upstream};
 
 use crate::database::connection::{ASKED, Account};
 use crate::database::restore::RESTORE;
-use crate::database::switch::SWITCHOVER;
+use crate::database::switchover::SWITCHOVER;
 use crate::database::upgrade::UPGRADE;
 use crate::http::{Reply, Service, reply};
-use answer::{backup, connection, database};
-use problem::Problem;
-use route::{Ask, Place};
-use upstream::{Kind, Upstream};
 
 /// Largest request: a Database is a few hundred bytes.
 const BODY_MAX: usize = 32 * 1024;

@@ -14,7 +14,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::Watcher;
-use regent_doors::Place;
+use regent_connlimit::Slot;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -42,7 +42,7 @@ pub(crate) struct Connection {
     /// The client's address.
     pub(crate) from: IpAddr,
     /// Its place at the port.
-    pub(crate) place: Place,
+    pub(crate) place: Slot,
     /// Answers.
     pub(crate) handler: Arc<Handler>,
     /// Limits.
@@ -131,7 +131,7 @@ async fn converse<S>(
     stream: S,
     handler: Arc<Handler>,
     (peer, shown): (Peer, Option<Arc<Shown>>),
-    place: Place,
+    place: Slot,
     options: &ApiOptions,
     watcher: Watcher,
 ) where

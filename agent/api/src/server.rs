@@ -1,7 +1,7 @@
 //! The listener: accepts while there are places, and stops gracefully.
 //!
 //! Kubelets ask for the agent's health on this port, and restart it when they get no answer: so idle connections give way to new ones
-//! ([`regent_doors`]), and no client holds many. No period: it waits for connections.
+//! ([`regent_connlimit`]), and no client holds many. No period: it waits for connections.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::server::graceful::GracefulShutdown;
-use regent_doors::{Doors, Limits, Yields};
+use regent_connlimit::{Limiter, Limits, Yields};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, yield_now};
@@ -150,7 +150,7 @@ async fn accept(
 ) {
     let graceful = GracefulShutdown::new();
     let (all, each) = (options.max_connections.max(1), options.max_each.max(1));
-    let doors = Doors::new(Limits { all, each, yields: Yields::Oldest });
+    let doors = Limiter::new(Limits { all, each, yields: Yields::Oldest });
     let options = Arc::new(options);
     let mut crowd = Crowd::default();
     loop {

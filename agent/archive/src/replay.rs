@@ -11,7 +11,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, lchown};
 use std::path::Path;
 
 use regent_core::position::{Lsn, Position, WalPosition};
-use regent_engine::alone::Handover;
+use regent_engine::temporary::Handover;
 
 use crate::error::Error;
 use crate::place::Log;

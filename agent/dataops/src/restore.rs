@@ -20,26 +20,21 @@ mod target;
 mod temporary;
 mod time;
 
-use std::path::PathBuf;
-
 use anyhow::{Context as _, bail, ensure};
 pub(crate) use drill::record_failure;
-use jiff::Timestamp;
 pub(crate) use online::{forget, keeps, ready_place, see_fit};
 use partial::OnlyArgs;
 use plan::RestorePlan;
-use regent_archive::{Agent, Founding, Place, Store, StoreSettings, Wish, founding_id};
+use regent_archive::{Store, Wish};
 use regent_core::MemberId;
 use regent_core::backup::UpgradeStep;
-use regent_engine::{Donor, Secret};
+use regent_engine::Secret;
 use regent_kube::Happening;
 use regent_node::config::Config;
 use regent_node::config::source::Source;
-use regent_node::logs::LogFormat;
-use regent_node::{logs, pod};
+use regent_node::pod;
 
 use crate::command::{StoreArgs, block_on};
-use crate::progress::ProgressReport;
 
 const EXAMPLES: &str = "Examples:
   regent restore --config regent.yaml --at '2026-11-21 10:59:59 Europe/Berlin' --only shop.orders
@@ -147,7 +142,7 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
     let me = config.written_id().unwrap_or(MemberId(1));
     let Some(wish) = wish else {
         if args.beside {
-            return online::end(&config, me, &args.wish).await;
+            return online::end(&config, &args.wish).await;
         }
         return rollback::run(&config, me, &args.wish).await;
     };

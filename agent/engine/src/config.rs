@@ -7,8 +7,8 @@ use regent_core::{EngineKind, MemberId, server_settings};
 
 use crate::client_rules::RulesSource;
 use crate::error::{EngineError, Fault};
+use crate::replication_tls::ReplicationTls;
 pub use crate::secret::Secret;
-use crate::wire::Wire;
 
 /// `CHANGE REPLICATION SOURCE TO` refuses a longer one (error 3056).
 pub(crate) const MYSQL_PASSWORD_MAX: usize = 32;
@@ -53,7 +53,7 @@ pub struct Config {
     /// People's own rules for clients (PostgreSQL); `None`: whoever has a password gets in.
     pub client_rules: Option<RulesSource>,
     /// Who the server is to those of other members, and they to it.
-    pub wire: Arc<Wire>,
+    pub wire: Arc<ReplicationTls>,
 }
 
 /// The application's account.
@@ -76,7 +76,7 @@ pub struct Application {
 pub struct Other {
     /// Its name.
     pub user: String,
-    /// Its password; without one nobody gets in before [`crate::People::renew_password`].
+    /// Its password; without one nobody gets in before [`crate::UserAccounts::renew_password`].
     pub password: Option<Secret>,
 }
 

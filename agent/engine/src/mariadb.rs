@@ -20,19 +20,17 @@
 
 mod accounts;
 mod adopt;
-mod alone;
 mod copy;
 mod dump;
 mod emptied;
 mod engine;
+mod external;
 mod heard;
 mod hold;
 mod launch;
 mod marker;
 mod origins;
-mod outside;
 mod passwords;
-mod people;
 mod receive;
 mod recover;
 mod relay;
@@ -41,8 +39,10 @@ mod review;
 mod role;
 mod state;
 mod sync;
+mod temporary;
 mod unbound;
 mod upgrade;
+mod user_accounts;
 mod write;
 
 use std::sync::atomic::AtomicBool;
@@ -55,8 +55,8 @@ use tokio::task::JoinHandle;
 
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, Kept, Lease, Session, SqlError, Target};
-use crate::{my_brake, my_events, my_homes, my_kept_log, my_places};
+use crate::mysql_family::session::{Call, Kept, Lease, Session, SqlError, Target};
+use crate::mysql_family::{commit_throttle, connection_reserve, events, external_files, log_retention};
 
 /// The local MariaDB server.
 pub struct Mariadb {
@@ -83,11 +83,11 @@ pub struct Mariadb {
     opened: AtomicBool,
     /// Whether its system tables were looked at since its start.
     upgraded: AtomicBool,
-    logs: my_kept_log::Found,
-    places: my_places::Places,
-    brake: my_brake::Brake,
-    events: my_events::Events,
-    parts: crate::my_part::Restorer,
+    logs: log_retention::Found,
+    places: connection_reserve::Places,
+    brake: commit_throttle::Brake,
+    events: events::Events,
+    parts: crate::mysql_family::partial_restore::Restorer,
     reviewed: StdMutex<review::Known>,
 }
 
@@ -100,7 +100,7 @@ impl Mariadb {
     /// [`Fault::Refused`]: a user's setting is Regent's own, or a name is reserved.
     pub fn new(config: Config) -> Result<Self, EngineError> {
         config.check(EngineKind::Mariadb)?;
-        my_homes::check(&config)?;
+        external_files::check(&config)?;
         if config.application.as_ref().is_some_and(|application| application.user.starts_with(accounts::ADMIN)) {
             let detail = "the application's account must not begin with 'regent'";
             return Err(EngineError::new("read the settings", Fault::Refused, detail));
@@ -115,17 +115,17 @@ impl Mariadb {
             client: target(config.port),
             logged: target(config.admin_port),
             marker: Mutex::new(None),
-            events: my_events::Events::new(target(config.admin_port), Arc::clone(&logged_write)),
+            events: events::Events::new(target(config.admin_port), Arc::clone(&logged_write)),
             logged_write,
             held: Mutex::default(),
             heard: StdMutex::default(),
             replayed: AtomicBool::new(false),
             opened: AtomicBool::new(false),
             upgraded: AtomicBool::new(false),
-            logs: my_kept_log::Found::default(),
-            places: my_places::Places::of(EngineKind::Mariadb),
-            brake: my_brake::Brake::of(EngineKind::Mariadb, &config),
-            parts: crate::my_part::Restorer::new(EngineKind::Mariadb, &config),
+            logs: log_retention::Found::default(),
+            places: connection_reserve::Places::of(EngineKind::Mariadb),
+            brake: commit_throttle::Brake::of(EngineKind::Mariadb, &config),
+            parts: crate::mysql_family::partial_restore::Restorer::new(EngineKind::Mariadb, &config),
             reviewed: StdMutex::default(),
             config,
         })

@@ -13,22 +13,20 @@
 
 mod accounts;
 mod adopt;
-mod alone;
 mod by_position;
 mod certificate;
 mod copy_watch;
 mod donor_relay;
 mod dump;
 mod dump_job;
+mod external;
 mod gate;
 mod greeting;
 mod hand_on;
 mod hash;
 mod log_place;
 mod logins;
-mod outside;
 mod passwords;
-mod people;
 mod primary;
 mod reclone;
 mod replica;
@@ -36,7 +34,9 @@ mod settings;
 mod state;
 mod stillness;
 mod sync_set;
+mod temporary;
 mod unbound;
+mod user_accounts;
 mod xa;
 
 use std::collections::BTreeSet;
@@ -54,12 +54,15 @@ use crate::config::{Config, Secret, foreign_files};
 use crate::error::{EngineError, Fault};
 use crate::examine::Heritage;
 use crate::host::Host;
-use crate::my_session::{Call, Kept, Lease, Target};
-use crate::renewal::{self, Renewal};
+use crate::mysql_family::session::{Call, Kept, Lease, Target};
+use crate::mysql_family::{
+    blockers, clients, commit_throttle, connection_reserve, events, external_files, lock, log_retention, tls,
+};
+use crate::password_recovery::Renewal;
+use crate::replication_tls::{ReplicationTls, Shown};
 use crate::traits::*;
 use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
-use crate::wire::{self, Shown, Wire};
-use crate::{READ_LOG, my_blockers, my_brake, my_clients, my_events, my_homes, my_kept_log, my_lock, my_places, my_tls, types};
+use crate::{READ_LOG, password_recovery, types};
 
 /// For starting the applier after a restart.
 const BEGIN_TO_APPLY: Duration = Duration::from_secs(10);
@@ -87,11 +90,11 @@ pub struct Mysql {
     members: Mutex<BTreeSet<MemberId>>,
     /// As it was told last.
     acknowledge: Mutex<Acknowledge>,
-    logs: my_kept_log::Found,
-    places: my_places::Places,
-    brake: my_brake::Brake,
-    events: my_events::Events,
-    parts: crate::my_part::Restorer,
+    logs: log_retention::Found,
+    places: connection_reserve::Places,
+    brake: commit_throttle::Brake,
+    events: events::Events,
+    parts: crate::mysql_family::partial_restore::Restorer,
 }
 
 // === impl Mysql ===
@@ -103,7 +106,7 @@ impl Mysql {
     /// [`crate::Fault::Refused`]: a setting of the user's belongs to Regent, or a port or number is missing.
     pub fn new(config: Config) -> Result<Self, EngineError> {
         config.check(EngineKind::Mysql)?;
-        my_homes::check(&config)?;
+        external_files::check(&config)?;
         let admin_port = Target::new("127.0.0.1", config.admin_port, AGENT, &config.admin_password);
         let unlogged = admin_port.clone().silent();
         Ok(Self {
@@ -115,16 +118,16 @@ impl Mysql {
             needs_tls: false.into(),
             client_port: Target::new("127.0.0.1", config.port, AGENT, &config.admin_password),
             // `super_read_only` binds the agent too: no write comes after a demotion.
-            events: my_events::Events::new(admin_port.clone(), Arc::default()),
+            events: events::Events::new(admin_port.clone(), Arc::default()),
             admin_port,
             logins: logins::Logins::new(&config),
             channel_left: AtomicBool::new(false),
             members: Mutex::default(),
             acknowledge: Mutex::default(),
-            logs: my_kept_log::Found::default(),
-            places: my_places::Places::of(EngineKind::Mysql),
-            brake: my_brake::Brake::of(EngineKind::Mysql, &config),
-            parts: crate::my_part::Restorer::new(EngineKind::Mysql, &config),
+            logs: log_retention::Found::default(),
+            places: connection_reserve::Places::of(EngineKind::Mysql),
+            brake: commit_throttle::Brake::of(EngineKind::Mysql, &config),
+            parts: crate::mysql_family::partial_restore::Restorer::new(EngineKind::Mysql, &config),
             config,
         })
     }
@@ -187,7 +190,7 @@ impl Lifecycle for Mysql {
         let env = vec![("MALLOC_ARENA_MAX".into(), "4".into())];
         let foreign = foreign_files(EngineKind::Mysql);
         let mut remove = self.stale_files();
-        remove.push(renewal::FILE.into());
+        remove.push(password_recovery::FILE.into());
         let owned = server_settings::family_owned(EngineKind::Mysql);
         let files = self.config.wire.start_files(EngineKind::Mysql);
         Start { args, env, files, remove, foreign, owned, cut_relay_log: true, ..Start::default() }
@@ -235,7 +238,7 @@ impl Health for Mysql {
         // The performance schema has no sizes. Only a backlog is worth the second query.
         if let Some(receiver) = status.receiver.as_mut().filter(|receiver| receiver.unapplied > Some(0)) {
             let row = session.row(&call, "SHOW REPLICA STATUS").await?;
-            receiver.unapplied_bytes = row.and_then(|row| crate::my_relay::unapplied_bytes(&row, "Source"));
+            receiver.unapplied_bytes = row.and_then(|row| crate::mysql_family::relay::unapplied_bytes(&row, "Source"));
         }
         Ok(status)
     }
@@ -272,12 +275,12 @@ impl Health for Mysql {
             Err(failed) => Err(failed),
         };
         let Err(failed) = written else { return Ok(()) };
-        Err(my_lock::explain(failed.into(), accounts::PROBE, &self.status, "performance_schema.processlist").await)
+        Err(lock::explain(failed.into(), accounts::PROBE, &self.status, "performance_schema.processlist").await)
     }
 
     async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
         let call = Call::new("count", deadline);
-        crate::my_counts::counts(&self.admin_port, "performance_schema.processlist", sizes, &call).await
+        crate::mysql_family::counters::counts(&self.admin_port, "performance_schema.processlist", sizes, &call).await
     }
 
     fn contents(&self) -> Option<Box<dyn crate::Contents>> {
@@ -325,15 +328,15 @@ impl Replication for Mysql {
     }
 
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
-        my_clients::close_remote(EngineKind::Mysql, &self.control, deadline).await
+        clients::close_remote(EngineKind::Mysql, &self.control, deadline).await
     }
 
     async fn writers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError> {
-        my_blockers::writers(EngineKind::Mysql, &self.status, deadline).await
+        blockers::writers(EngineKind::Mysql, &self.status, deadline).await
     }
 
     async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
-        my_blockers::of_replay(EngineKind::Mysql, &self.status, deadline).await
+        blockers::of_replay(EngineKind::Mysql, &self.status, deadline).await
     }
 }
 
@@ -383,19 +386,19 @@ impl Backup for Mysql {
         &self.parts
     }
 
-    fn alone(&self) -> Option<&dyn crate::Alone> {
+    fn alone(&self) -> Option<&dyn crate::TemporaryOps> {
         Some(self)
     }
 
     /// A newer server opens the data as they are.
-    fn successor(&self) -> Option<&dyn crate::Successor> {
+    fn successor(&self) -> Option<&dyn crate::MajorUpgrade> {
         None
     }
 
     async fn keep_log(&self, stored: Option<&crate::Stored>, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("keep the binary logs for the backups", deadline);
         // A connection of its own: the probe of the server's health must not wait behind this.
-        my_kept_log::keep(&mut self.admin_port.connect(&call).await?, &call, &self.config, &self.logs, stored).await
+        log_retention::keep(&mut self.admin_port.connect(&call).await?, &call, &self.config, &self.logs, stored).await
     }
 }
 
@@ -409,8 +412,8 @@ impl Import for Mysql {
         self.give_data_back(host).await
     }
 
-    fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::Outside>> {
-        Some(Box::new(outside::Server::new(&self.config, place)))
+    fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::ExternalServer>> {
+        Some(Box::new(external::Server::new(&self.config, place)))
     }
 
     /// Migration goes by binlog.
@@ -428,19 +431,19 @@ impl Accounts for Mysql {
         self
     }
 
-    fn people(&self) -> &dyn crate::People {
+    fn people(&self) -> &dyn crate::UserAccounts {
         self
     }
 }
 
 #[async_trait]
 impl Tls for Mysql {
-    fn wire(&self) -> &Wire {
+    fn wire(&self) -> &ReplicationTls {
         &self.config.wire
     }
 
     async fn shown(&self, _host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError> {
-        wire::look(EngineKind::Mysql, self.config.port, deadline).await
+        crate::replication_tls::look(EngineKind::Mysql, self.config.port, deadline).await
     }
 
     async fn renew_certificate(
@@ -458,7 +461,7 @@ impl Tls for Mysql {
 
     async fn demand_tls(&self, _host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("change how members are let in", deadline);
-        Ok(my_tls::demand(&mut *self.unlogged.lock(&call).await?, &call, demand).await?)
+        Ok(tls::demand(&mut *self.unlogged.lock(&call).await?, &call, demand).await?)
     }
 }
 

@@ -20,30 +20,29 @@
 //! wait. The failover path opens no other (follow opens them ahead).
 
 mod adopt;
-mod alone;
 mod archiving;
-mod changes;
+mod cdc;
 mod clients;
 mod compare;
 mod contents;
 mod copy_slot;
 mod copy_watch;
-mod counts;
+mod counters;
 mod dead_clients;
 mod directory;
 mod drain;
 mod examine;
+mod external;
 mod hba;
 mod initdb;
 mod inquiry;
-mod kept_log;
+mod log_retention;
 mod logical;
-mod outside;
+mod major_upgrade;
 mod owned;
-pub(crate) mod part;
+pub(crate) mod partial_restore;
 mod passwords;
 mod pending;
-mod people;
 mod programs;
 mod promotion;
 mod receiver;
@@ -51,15 +50,16 @@ mod reload;
 mod renew;
 mod review;
 mod rewind;
-mod rule;
 pub(crate) mod session;
 mod settings;
-mod spaces;
 mod status;
 mod streams;
 mod subscriptions;
-mod successor;
+mod sync_rule;
+mod tablespaces;
+mod temporary;
 mod tls;
+mod user_accounts;
 mod wal;
 
 use std::collections::BTreeMap;
@@ -69,7 +69,7 @@ use std::time::Duration;
 
 pub use archiving::Archiving;
 use async_trait::async_trait;
-pub use changes::Changes;
+pub use cdc::Changes;
 pub use clients::Admission;
 pub(crate) use examine::examine;
 pub use initdb::InitdbArgs;
@@ -85,10 +85,10 @@ use crate::config::{Config, Secret};
 use crate::error::{EngineError, Fault};
 use crate::examine::Heritage;
 use crate::host::Host;
-use crate::renewal::Renewal;
+use crate::password_recovery::Renewal;
+use crate::replication_tls::{Certificate, ReplicationTls, Shown};
 use crate::traits::*;
 use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
-use crate::wire::{self, Certificate, Shown, Wire};
 /// The local PostgreSQL server.
 pub struct Postgres {
     pub(crate) config: Config,
@@ -149,7 +149,7 @@ struct Memory {
     archive: archiving::Memory,
     /// By the last status.
     archive_is_off: bool,
-    changes: changes::Memory,
+    changes: cdc::Memory,
 }
 
 // === impl Postgres ===
@@ -431,11 +431,11 @@ impl Backup for Postgres {
         self
     }
 
-    fn alone(&self) -> Option<&dyn crate::Alone> {
+    fn alone(&self) -> Option<&dyn crate::TemporaryOps> {
         Some(self)
     }
 
-    fn successor(&self) -> Option<&dyn crate::Successor> {
+    fn successor(&self) -> Option<&dyn crate::MajorUpgrade> {
         Some(self)
     }
 
@@ -454,8 +454,8 @@ impl Import for Postgres {
         self.give_data_back(host, old).await
     }
 
-    fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::Outside>> {
-        Some(Box::new(outside::Server::new(&self.config, place)))
+    fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::ExternalServer>> {
+        Some(Box::new(external::Server::new(&self.config, place)))
     }
 
     fn logical(&self, place: &crate::Place, cluster_id: &str) -> Option<Logical> {
@@ -472,20 +472,20 @@ impl Accounts for Postgres {
         self
     }
 
-    fn people(&self) -> &dyn crate::People {
+    fn people(&self) -> &dyn crate::UserAccounts {
         self
     }
 }
 
 #[async_trait]
 impl Tls for Postgres {
-    fn wire(&self) -> &Wire {
+    fn wire(&self) -> &ReplicationTls {
         &self.config.wire
     }
 
     async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError> {
         self.offer_tls(host, Call::new("offer TLS", deadline)).await?;
-        wire::look(EngineKind::Postgres, self.config.port, deadline).await
+        crate::replication_tls::look(EngineKind::Postgres, self.config.port, deadline).await
     }
 
     async fn renew_certificate(&self, host: &dyn Host, new: Certificate, deadline: Duration) -> Result<(), EngineError> {

@@ -10,8 +10,8 @@ mod inherited;
 mod init;
 pub mod install;
 pub mod old_binaries;
-mod sidecar;
-pub mod state_dir;
+pub mod ownership;
+pub(crate) mod sidecar;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use regent_kube::{Access, Pod, Repoint};
 use regent_sys::file::write_private;
 pub use sidecar::{
     adopted_held, await_inherited, claims, founds_anew, hand_over, is_first_pod, is_founded, is_member, old_arguments, settings,
-    settings_alone, share_inherited, state_dir, tell_people,
+    share_inherited, state_dir, tell_people,
 };
 use tokio::time::sleep;
 
@@ -80,8 +80,8 @@ pub async fn start() -> anyhow::Result<(Config, InPod)> {
     };
     std::fs::create_dir_all(&environment.state_dir)
         .map_err(|error| anyhow::anyhow!("cannot make the agent's directory {}: {error}", environment.state_dir.display()))?;
-    if state_dir::is_of_its_own() {
-        state_dir::close(&environment.state_dir).context("cannot close the agent's directory to others")?;
+    if ownership::is_of_its_own() {
+        ownership::close(&environment.state_dir).context("cannot close the agent's directory to others")?;
     }
     keep_home(&environment.state_dir, &environment.pod.namespace)?;
     let founds = bootstrap::is_founder(&environment, &in_pod.other).await?;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use regent_doors::{Doors, Place, Seat, Seats};
+use regent_connlimit::{Limiter, Seat, Seats, Slot};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -68,7 +68,7 @@ pub(crate) struct Port {
     /// Who begins.
     pub(crate) speaks: Speaks,
     /// Places for held connections, shared by both ports.
-    pub(crate) places: Arc<Doors>,
+    pub(crate) places: Arc<Limiter>,
     /// For clients whom a server waits for.
     pub(crate) seats: Arc<Seats>,
     /// How long one is held.
@@ -107,7 +107,7 @@ enum End {
 
 impl Port {
     /// Serves one accepted connection until it ends, or one of `lanes` carries it.
-    pub(crate) async fn take(self: Arc<Self>, client: TcpStream, from: IpAddr, place: Place, lanes: Arc<Lanes>) {
+    pub(crate) async fn take(self: Arc<Self>, client: TcpStream, from: IpAddr, place: Slot, lanes: Arc<Lanes>) {
         let Some(session) = self.reach(client, from, place).await else { return };
         if let Err(error) = session.for_lane().and_then(|session| lanes.carry(session)) {
             tracing::warn!(%error, "connection lost: nobody can carry it");
@@ -115,7 +115,7 @@ impl Port {
     }
 
     /// Finds a server for a client and begins their session, or ends the client.
-    async fn reach(self: &Arc<Self>, client: TcpStream, from: IpAddr, place: Place) -> Option<Session<TcpStream>> {
+    async fn reach(self: &Arc<Self>, client: TcpStream, from: IpAddr, place: Slot) -> Option<Session<TcpStream>> {
         let lost = |error: &io::Error| tracing::warn!(%error, "connection lost: it cannot be watched");
         prepare(&client);
         let found = match self.introduction(&client, &place).await {
@@ -138,7 +138,7 @@ impl Port {
 
     /// Waits until a client that speaks first has spoken. Whether it is to stay: what was asked for is done also for one that has only that to
     /// say, and goes.
-    async fn introduction(&self, client: &TcpStream, place: &Place) -> Result<bool, End> {
+    async fn introduction(&self, client: &TcpStream, place: &Slot) -> Result<bool, End> {
         if self.speaks != Speaks::Client {
             return Ok(true);
         }
@@ -159,7 +159,7 @@ impl Port {
         &self,
         (client, stays): (&TcpStream, bool),
         from: IpAddr,
-        place: &Place,
+        place: &Slot,
     ) -> Result<(Reached, Option<Seat>), End> {
         let mut route = self.table.clone();
         let mut hold = Hold::new(Arc::clone(&self.places), from, self.patience);

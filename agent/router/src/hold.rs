@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus::IntGauge;
-use regent_doors::{Doors, Place};
+use regent_connlimit::{Limiter, Slot};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -19,9 +19,9 @@ use crate::metrics::PortMetrics;
 
 /// The right to be held, taken at the first wait of a connection.
 pub(crate) struct Hold {
-    places: Arc<Doors>,
+    places: Arc<Limiter>,
     from: IpAddr,
-    place: Option<(Place, Gauged)>,
+    place: Option<(Slot, Gauged)>,
     /// When the patience ends.
     pub(crate) deadline: Instant,
 }
@@ -33,7 +33,7 @@ pub(crate) struct Gauged(IntGauge);
 
 impl Hold {
     /// A connection from `from` that may be held for `patience` from now.
-    pub(crate) fn new(places: Arc<Doors>, from: IpAddr, patience: Duration) -> Self {
+    pub(crate) fn new(places: Arc<Limiter>, from: IpAddr, patience: Duration) -> Self {
         Self { places, from, place: None, deadline: Instant::now() + patience }
     }
 

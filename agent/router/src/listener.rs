@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use regent_doors::Doors;
+use regent_connlimit::Limiter;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::task::TaskTracker;
 
@@ -34,7 +34,7 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 pub(crate) async fn accept(
     listener: TcpListener,
     port: Arc<Port>,
-    connections: Arc<Doors>,
+    connections: Arc<Limiter>,
     tasks: TaskTracker,
     lanes: Arc<Lanes>,
 ) {

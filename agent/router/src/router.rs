@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use prometheus::Registry;
-use regent_doors::{Doors, Limits, Seats, Yields};
+use regent_connlimit::{Limiter, Limits, Seats, Yields};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -107,7 +107,7 @@ impl Router {
         let tasks = TaskTracker::new();
         let lanes = Arc::new(Lanes::new(stop.clone(), tasks.clone()));
         // An address may have them all, for pools are large: but who has fewer takes from who has most.
-        let doors = |all| Doors::new(Limits { all, each: all, yields: Yields::Newest });
+        let doors = |all| Limiter::new(Limits { all, each: all, yields: Yields::Newest });
         let (connections, places) = (doors(options.max_connections), doors(options.max_held));
         let names = Names::new();
         let origins = Arc::<Origins>::default();

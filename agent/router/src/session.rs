@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use regent_doors::{Place, Seat};
+use regent_connlimit::{Seat, Slot};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
@@ -33,7 +33,7 @@ pub(crate) struct Session<S> {
     port: Arc<Port>,
     relay: Relay<Counted<S>>,
     cut: CancellationToken,
-    place: Place,
+    place: Slot,
     open: Gauged,
 }
 
@@ -54,7 +54,7 @@ impl Session<TcpStream> {
         port: &Arc<Port>,
         client: TcpStream,
         Reached { server, cut }: Reached,
-        place: Place,
+        place: Slot,
         seat: Option<Seat>,
     ) -> Option<Self> {
         prepare(&server);

@@ -16,6 +16,7 @@ mod react;
 mod replicated_state;
 mod routing;
 mod span;
+pub(crate) mod start;
 mod status;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -85,7 +86,7 @@ pub(crate) struct Runtime {
     /// How a pod's member leaves; none elsewhere.
     departure: Option<Arc<leaving::Departure>>,
     /// What is told to Kubernetes; none elsewhere.
-    outside: Option<crate::kubernetes::Outside>,
+    outside: Option<crate::kubernetes::KubernetesReporter>,
     metrics: Arc<Metrics>,
     span: FailoverSpan,
     outage: outage::OutageLog,

@@ -21,7 +21,7 @@ use crate::shared::Shared;
 const SAME: Duration = Duration::from_millis(20);
 
 /// What the loop tells the outside.
-pub(crate) struct Outside {
+pub(crate) struct KubernetesReporter {
     standing: watch::Sender<Standing>,
     published: watch::Receiver<Option<Published>>,
     recorder: Recorder,
@@ -30,9 +30,9 @@ pub(crate) struct Outside {
     founding: Option<PathBuf>,
 }
 
-// === impl Outside ===
+// === impl KubernetesReporter ===
 
-impl Outside {
+impl KubernetesReporter {
     /// Starts publisher and recorder. `directory` is the agent's own.
     pub(crate) fn start(
         in_pod: InPod,

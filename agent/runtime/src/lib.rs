@@ -10,7 +10,6 @@ mod security;
 mod server;
 mod shared;
 mod standby;
-mod start;
 mod tick;
 
-pub use start::run;
+pub use event_loop::start::run;

@@ -85,7 +85,7 @@ pub(crate) struct Shared {
     pub(crate) tls: regent_consensus::Tls,
     pub(crate) changing: passwords::Changing,
     pub(crate) passwords: password_recovery::Lost,
-    pub(crate) people: user_accounts::People,
+    pub(crate) people: user_accounts::UserAccounts,
     pub(crate) cutting: snapshot_barrier::Cutting,
     pub(crate) verify: verify::Verifying,
     /// Whether the supervisor can exchange the data directory for a restored one.

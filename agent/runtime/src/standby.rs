@@ -25,7 +25,7 @@ use regent_core::message::{Announce, Renew, Report};
 use regent_core::state::{Command, Phase};
 use regent_core::{ClusterState, Epoch, MemberId};
 use regent_engine::traits::DatabaseEngine;
-use regent_engine::{EngineError, Fault, Outside};
+use regent_engine::{EngineError, ExternalServer, Fault};
 use regent_node::clock::wall_ms;
 use regent_node::external::ExternalPrimary;
 use regent_node::external::site::Site;
@@ -51,7 +51,7 @@ pub(crate) struct Standby {
     shared: Arc<Shared>,
     engine: Arc<dyn DatabaseEngine>,
     /// With the address that it is for.
-    outside: RwLock<Option<(String, Arc<dyn Outside>)>>,
+    outside: RwLock<Option<(String, Arc<dyn ExternalServer>)>>,
     /// When this agent began, Unix time in ms.
     began_ms: u64,
     /// Held by whoever closes or opens it. The Raft term and the epoch whose end was proposed, while nobody knows whether it is agreed on.
@@ -121,7 +121,7 @@ impl Standby {
     }
 
     /// The server that takes the writes.
-    fn outside(&self) -> Result<Arc<dyn Outside>, EngineError> {
+    fn outside(&self) -> Result<Arc<dyn ExternalServer>, EngineError> {
         let nobody = || EngineError::new("find the server outside", Fault::Refused, "the settings name none");
         let place = self.shared.outside.as_ref().ok_or_else(nobody)?.reach(&*self.engine)?;
         let address = format!("{}:{}", place.host, place.port);
@@ -129,7 +129,7 @@ impl Standby {
         if let Some((_, outside)) = slot.as_ref().filter(|(of, _)| *of == address) {
             return Ok(Arc::clone(outside));
         }
-        let outside: Arc<dyn Outside> = self.engine.outside(&place).ok_or_else(nobody)?.into();
+        let outside: Arc<dyn ExternalServer> = self.engine.outside(&place).ok_or_else(nobody)?.into();
         *slot = Some((address, Arc::clone(&outside)));
         Ok(outside)
     }

@@ -9,8 +9,6 @@
 mod clients;
 mod files;
 mod logs;
-#[path = "../../../agent/node/src/config/parse_error.rs"]
-mod malformed;
 mod messages;
 mod positions;
 mod raft;

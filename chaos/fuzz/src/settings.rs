@@ -1,10 +1,7 @@
 //! Settings files, as people write them.
 
-#[allow(dead_code, unused_imports, reason = "the agent's own files: it has no library")]
-#[path = "../../../agent/src/config/mod.rs"]
-mod config;
-
 use regent_core::{EngineKind, server_settings};
+use regent_node::config;
 use regent_supervisor::persisted::arguments;
 
 /// What is accepted can be worked with.

@@ -4,6 +4,11 @@
 #![expect(unreachable_pub, reason = "the derived kind repeats the name of its specification where nobody reaches it")]
 #![expect(clippy::duplicated_attributes, reason = "columns have the same type")]
 
+pub(crate) mod catalog;
+pub(crate) mod identity;
+pub(crate) mod schedule;
+pub mod snapshots;
+
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -14,8 +14,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::connection::{self, ASKED, Account, Told, print, secret};
 use super::kind::{Database, Engine, NewPasswords};
+use super::observed::ObservedState;
 use super::plan::{Step, server};
-use super::state::Seen;
 use crate::names::ClusterName;
 
 /// The database was made without it.
@@ -30,12 +30,12 @@ const DAY: u64 = 24 * 3600;
 const GONE: &str = "its Secret is made anew";
 
 /// What is to be done for the accounts.
-pub(super) fn steps(database: &Database, cluster: &ClusterName, seen: &Seen) -> Vec<Step> {
+pub(super) fn steps(database: &Database, cluster: &ClusterName, seen: &ObservedState) -> Vec<Step> {
     let ours = Account::ALL.into_iter().filter(|account| !seen.untold.contains(account));
     ours.filter_map(|account| step(database, cluster, seen, account)).collect()
 }
 
-fn step(database: &Database, cluster: &ClusterName, seen: &Seen, account: Account) -> Option<Step> {
+fn step(database: &Database, cluster: &ClusterName, seen: &ObservedState, account: Account) -> Option<Step> {
     let asked = wish(database);
     let publish = |told: &Told| Some(Step::Publish(secret(database, cluster, account, told)));
     let given = seen.password.as_ref().filter(|_| account == Account::Application);
@@ -83,7 +83,7 @@ fn step(database: &Database, cluster: &ClusterName, seen: &Seen, account: Accoun
 }
 
 /// Whether it has no data yet, and will begin with none.
-pub(super) fn is_new(database: &Database, seen: &Seen) -> bool {
+pub(super) fn is_new(database: &Database, seen: &ObservedState) -> bool {
     seen.set.is_none() && seen.claims.is_empty() && database.spec.from.is_none()
 }
 
@@ -103,7 +103,7 @@ fn keep(asked: &str) -> Result<u64, String> {
 }
 
 /// What has become of the last wish.
-pub(super) fn said(database: &Database, seen: &Seen, now: Timestamp) -> Option<NewPasswords> {
+pub(super) fn said(database: &Database, seen: &ObservedState, now: Timestamp) -> Option<NewPasswords> {
     let asked = wish(database);
     if asked.is_empty() {
         return None;
@@ -124,7 +124,7 @@ pub(super) fn said(database: &Database, seen: &Seen, now: Timestamp) -> Option<N
 }
 
 /// Each account, and where its password is.
-pub(super) fn accounts(database: &Database, cluster: &str, seen: &Seen) -> BTreeMap<String, String> {
+pub(super) fn accounts(database: &Database, cluster: &str, seen: &ObservedState) -> BTreeMap<String, String> {
     let known = database.status.as_ref().map(|status| status.accounts.clone()).unwrap_or_default();
     let of = |account: Account| {
         let user = account.user().to_owned();
@@ -165,9 +165,9 @@ mod tests {
     use serde_json::json;
 
     use super::super::kind::DatabaseStatus;
-    use super::super::state::Set;
     use super::*;
     use crate::cluster::members::{Member, View};
+    use crate::database::observed::Set;
 
     const NOON: &str = "2026-01-01T12:00:00Z";
 
@@ -177,21 +177,21 @@ mod tests {
         database
     }
 
-    fn seen() -> Seen {
+    fn seen() -> ObservedState {
         let member = Member { id: 0, name: "shop-0".to_owned(), state: "running".to_owned(), ..Member::default() };
         let view = View { leader: Some(0), primary: Some(0), life: 0, kept_by: None, members: vec![member] };
         let told = |user: &str| Told { user: user.to_owned(), password: "old".to_owned(), ..Told::default() };
         let told = Account::ALL.map(|account| (account, told(account.user())));
-        Seen {
+        ObservedState {
             set: Some(Set::default()),
             view: Some(view),
             password: Some("old".to_owned()),
             told: told.into(),
-            ..Seen::default()
+            ..ObservedState::default()
         }
     }
 
-    fn steps_of(database: &Database, seen: &Seen) -> Vec<Step> {
+    fn steps_of(database: &Database, seen: &ObservedState) -> Vec<Step> {
         steps(database, &ClusterName::parse("shop").unwrap(), seen)
     }
 

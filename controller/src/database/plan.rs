@@ -6,15 +6,17 @@ use std::time::Duration;
 use jiff::Timestamp;
 use regent_core::backup::{RestoreWish, UpgradeStep};
 
-use super::backup::{Backup, BackupState};
+use super::backup::snapshots::Order;
+use super::backup::{Backup, BackupState, catalog, schedule, snapshots};
 use super::connection::{self, Account, Told};
 use super::kind::{Binding, Condition, Database, DatabaseStatus};
+use super::observed::{ObservedState, QUOTA};
 use super::rollout::Course;
-use super::snapshots::Order;
-use super::state::{QUOTA, Seen};
+use super::storage::{retained, size};
 use super::template::{Made, Others, Shape};
 use super::tune::Tuned;
-use super::{former, major, passwords, recovery, restore, rollout, room, scale, schedule, snapshots, switch};
+use super::upgrade::postgres;
+use super::{passwords, restore, rollout, scale, switchover};
 use crate::cluster::members::View;
 use crate::cluster::objects::Object;
 use crate::names::ClusterName;
@@ -68,7 +70,7 @@ pub enum Step {
     Mark {
         /// Name of the claim.
         claim: String,
-        /// See [`super::state::DATA`].
+        /// See [`super::observed::DATA`].
         data: String,
     },
     /// Tell applications how they connect.
@@ -151,11 +153,11 @@ pub(super) type Finding = Result<(), (&'static str, String)>;
 
 /// Decides. `now` is RFC 3339.
 #[must_use]
-pub fn plan(database: &Database, seen: &Seen, now: &str) -> Plan {
+pub fn plan(database: &Database, seen: &ObservedState, now: &str) -> Plan {
     let spec = &database.spec;
     let mut course = rollout::course(database, seen, now);
     let mut steps = Vec::new();
-    let former = former::finding(database, seen);
+    let former = retained::finding(database, seen);
     let origin =
         seen.origin.as_ref().map_or(Ok(()), |origin| origin.as_ref().map(|_| ()).map_err(|why| ("NoOrigin", why.clone())));
     let refusal = taken(seen).and(former).and(origin);
@@ -173,22 +175,22 @@ pub fn plan(database: &Database, seen: &Seen, now: &str) -> Plan {
                 steps.splice(place..place, passwords::steps(database, &cluster, seen));
             }
             steps.extend(seen.identities.iter().cloned());
-            steps.extend(recovery::steps(database, seen, at));
+            steps.extend(catalog::steps(database, seen, at));
             steps.extend(snapshots::steps(database, seen, at));
-            let (hand_over, noted) = switch::step(database, seen, at);
+            let (hand_over, noted) = switchover::step(database, seen, at);
             switchover = noted;
             steps.extend(hand_over);
             let (bring_back, noted) = restore::step(database, seen);
             restore = noted;
             steps.extend(bring_back);
             steps.extend(schedule::steps(database, seen, at));
-            steps.extend(former::marks(database, seen));
+            steps.extend(retained::marks(database, seen));
             settled
         }
         Err(why) => {
             if database.status.is_none() {
                 // Wishes that it was made with count for nothing, also at the first look that is not refused.
-                (switchover, restore) = (switch::step(database, seen, at).1, restore::step(database, seen).1);
+                (switchover, restore) = (switchover::step(database, seen, at).1, restore::step(database, seen).1);
             }
             course.tag.clear();
             course.told = database.status.as_ref().and_then(|status| status.upgrade.clone());
@@ -196,13 +198,13 @@ pub fn plan(database: &Database, seen: &Seen, now: &str) -> Plan {
         }
     };
     let copies = seen.view.as_ref().map_or(0, |view| copies_of(view).count());
-    let counts = |reason: &str| REFUSALS.contains(&reason) || reason == major::UPGRADING;
+    let counts = |reason: &str| REFUSALS.contains(&reason) || reason == postgres::UPGRADING;
     let refused = settled.as_ref().err().is_some_and(|(reason, _)| counts(reason));
     let findings = [
         ("Serving", serving(database, seen)),
         ("Redundant", redundant(database, copies)),
         ("Settled", settled),
-        ("Recoverable", recovery::recoverable(database, seen, at)),
+        ("Recoverable", catalog::recoverable(database, seen, at)),
     ];
     // What a person must change comes first. Who wants no backups has decided that.
     let order: &[usize] = match (refused, !database.renounces_backups() && spec.running) {
@@ -214,7 +216,7 @@ pub fn plan(database: &Database, seen: &Seen, now: &str) -> Plan {
     let restores = restore.as_ref().filter(|restore| !restore.over).map(|restore| restore.says.clone());
     let upgrade = course.told.as_ref().map(|upgrade| upgrade.says.clone());
     let says =
-        said.or(restores).or(upgrade).or_else(|| room::warning(database, seen)).or_else(|| schedule::warning(database, seen));
+        said.or(restores).or(upgrade).or_else(|| size::warning(database, seen)).or_else(|| schedule::warning(database, seen));
     let says = says.or_else(|| crowded(database, seen));
     let known = database.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
     let waits = seen.records.iter().any(Backup::is_being_made) || restore.as_ref().is_some_and(|restore| !restore.over);
@@ -234,10 +236,10 @@ pub fn plan(database: &Database, seen: &Seen, now: &str) -> Plan {
             seen.set.as_ref().map(|set| &set.had),
         )
         .told,
-        storage: room::written(room::wanted(database, seen)),
-        volumes: room::largest(seen),
+        storage: size::written(size::wanted(database, seen)),
+        volumes: size::largest(seen),
         backup: database.saves().cloned(),
-        recovery: recovery::span(database, seen),
+        recovery: catalog::span(database, seen),
         switchover,
         restore,
         accounts: passwords::accounts(database, name(database), seen),
@@ -263,7 +265,7 @@ pub(super) fn name(database: &Database) -> &str {
     database.metadata.name.as_deref().unwrap_or_default()
 }
 
-fn taken(seen: &Seen) -> Finding {
+fn taken(seen: &ObservedState) -> Finding {
     if seen.taken.is_empty() {
         return Ok(());
     }
@@ -272,15 +274,15 @@ fn taken(seen: &Seen) -> Finding {
     Err(("NameTaken", words))
 }
 
-fn steps(database: &Database, seen: &Seen, course: &Course, now: &str) -> Vec<Step> {
+fn steps(database: &Database, seen: &ObservedState, course: &Course, now: &str) -> Vec<Step> {
     let spec = &database.spec;
     let mut steps: Vec<Step> = Vec::new();
     // First: a full disk may be what keeps everything else from being done.
-    let wanted = room::wanted(database, seen);
+    let wanted = size::wanted(database, seen);
     // One that has no volume yet cannot ask for another, and one that no pod uses would not get it.
     let used = seen.claims.iter().filter(|claim| claim.has > 0 && claim.number < spec.members);
     steps.extend(used.filter_map(|claim| {
-        let (name, to) = (claim.name.clone(), room::written(wanted));
+        let (name, to) = (claim.name.clone(), size::written(wanted));
         match claim.wanted.cmp(&wanted) {
             Ordering::Less => Some(Step::Grow { claim: name, to }),
             Ordering::Greater if claim.has < wanted => Some(Step::Lower { claim: name, to }),
@@ -301,15 +303,15 @@ fn steps(database: &Database, seen: &Seen, course: &Course, now: &str) -> Vec<St
     steps
 }
 
-fn shape(database: &Database, seen: &Seen, version: &str) -> Shape {
+fn shape(database: &Database, seen: &ObservedState, version: &str) -> Shape {
     // In data that exist there may be accounts of these names.
     let first = if passwords::is_new(database, seen) { Others::Agent } else { Others::None };
     let found = seen.origin.as_ref().and_then(|origin| origin.as_ref().ok());
     let (storage, others, from) = match &seen.set {
         Some(set) => (set.storage.clone(), set.others, set.from.clone().filter(|_| database.spec.from.is_some())),
-        None => (room::first(database, found), first, found.map(|found| found.place.clone())),
+        None => (size::first(database, found), first, found.map(|found| found.place.clone())),
     };
-    let older = major::older(database, seen, version);
+    let older = postgres::older(database, seen, version);
     let had = seen.set.as_ref().map(|set| set.had.clone());
     // Whoever has run with the database's user goes on so, until people change it.
     let own_user = seen.set.as_ref().is_none_or(|set| set.own_user);
@@ -328,7 +330,7 @@ pub(super) fn copies_of(view: &View) -> impl Iterator<Item = &str> {
     replicas.chain(server(view))
 }
 
-fn serving(database: &Database, seen: &Seen) -> Finding {
+fn serving(database: &Database, seen: &ObservedState) -> Finding {
     if !database.spec.running {
         return Err(("Sleeping", "it sleeps: set running: true to wake it".to_owned()));
     }
@@ -357,7 +359,7 @@ fn redundant(database: &Database, copies: usize) -> Finding {
 }
 
 /// Kubernetes spreads pods where it can, and puts them together where it cannot.
-fn crowded(database: &Database, seen: &Seen) -> Option<String> {
+fn crowded(database: &Database, seen: &ObservedState) -> Option<String> {
     let on = |node: &String| seen.nodes.iter().filter(|other| *other == node).count();
     let members = usize::try_from(database.spec.members).ok().filter(|members| *members > 2 && *members == seen.nodes.len())?;
     let node = seen.nodes.iter().find(|node| on(node) * 2 > members)?;
@@ -367,17 +369,17 @@ fn crowded(database: &Database, seen: &Seen) -> Option<String> {
     ))
 }
 
-fn settled(database: &Database, seen: &Seen, steps: &[Step], now: &str) -> Finding {
-    let wanted = room::wanted(database, seen);
+fn settled(database: &Database, seen: &ObservedState, steps: &[Step], now: &str) -> Finding {
+    let wanted = size::wanted(database, seen);
     if let Some(claim) =
         seen.claims.iter().find(|claim| claim.has < wanted && claim.has > 0 && claim.number < database.spec.members)
     {
-        let to = room::written(wanted);
+        let to = size::written(wanted);
         let words = match claim.wanted > wanted {
             true => format!(
                 "volume {} was to get {}, and gets {to} where Kubernetes takes such a wish back: from 1.32 on",
                 claim.name,
-                room::written(claim.wanted)
+                size::written(claim.wanted)
             ),
             false => format!("volume {} is being made larger, to {to}", claim.name),
         };
@@ -510,5 +512,4 @@ impl Plan {
 }
 
 #[cfg(test)]
-#[path = "plan_tests.rs"]
-pub(super) mod tests;
+pub(crate) mod tests;

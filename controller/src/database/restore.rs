@@ -2,15 +2,18 @@
 //!
 //! The old data are kept until `done`, and `undo` brings them back. Each wish counts once.
 
+pub(crate) mod from_snapshot;
+pub mod origin;
+
 use std::collections::BTreeMap;
 
 use regent_core::backup::{RestoreStatus, RestoreWish};
 
+use super::backup::catalog::maker;
 use super::kind::{BroughtBack, Database, Engine};
+use super::observed::ObservedState;
 use super::plan::Step;
-use super::recovery::maker;
 use super::rollout;
-use super::state::Seen;
 
 /// Annotation: the instant to which the database goes back (2026-11-21T10:00:00Z), `latest`, or `before` and a transaction; then `undo` or
 /// `done`. Behind a `/` anything that makes it another wish than the last one.
@@ -37,7 +40,7 @@ pub(super) fn is_open(database: &Database) -> bool {
 }
 
 /// What is asked of which members, and what is written down of it before.
-pub(super) fn step(database: &Database, seen: &Seen) -> (Vec<Step>, Option<BroughtBack>) {
+pub(super) fn step(database: &Database, seen: &ObservedState) -> (Vec<Step>, Option<BroughtBack>) {
     let (steps, noted) = answer(database, seen);
     let before = known(database).cloned().unwrap_or_default();
     let (field, beside) = match new_field(database) {
@@ -48,7 +51,7 @@ pub(super) fn step(database: &Database, seen: &Seen) -> (Vec<Step>, Option<Broug
     (steps, noted.map(|noted| BroughtBack { field, beside, ..noted }))
 }
 
-fn answer(database: &Database, seen: &Seen) -> (Vec<Step>, Option<BroughtBack>) {
+fn answer(database: &Database, seen: &ObservedState) -> (Vec<Step>, Option<BroughtBack>) {
     let known = known(database).cloned();
     let new = asked(database).filter(|asked| known.as_ref().is_none_or(|known| known.asked != *asked));
     let Some(asked) = new else { return (Vec::new(), known.map(|known| follow(known, &seen.restores))) };
@@ -185,7 +188,7 @@ fn time(asked: &str) -> &str {
 }
 
 /// Who is asked, as `regentctl restore` chooses: whoever keeps something decides about it, else whoever makes backups.
-fn members(seen: &Seen, to: &RestoreWish) -> Vec<String> {
+fn members(seen: &ObservedState, to: &RestoreWish) -> Vec<String> {
     let told = |fits: fn(&Told) -> bool| seen.restores.iter().filter(move |(_, told)| fits(told)).map(|(pod, _)| pod.clone());
     let view = seen.view.as_ref();
     match to {
@@ -250,7 +253,7 @@ mod tests {
     use super::super::plan::tests::{database, healthy};
     use super::*;
 
-    fn ask(database: &mut Database, seen: &Seen, wish: &str) -> (Vec<(String, RestoreWish)>, BroughtBack) {
+    fn ask(database: &mut Database, seen: &ObservedState, wish: &str) -> (Vec<(String, RestoreWish)>, BroughtBack) {
         database.metadata.annotations = Some([(RESTORE.to_owned(), wish.to_owned())].into());
         let (steps, noted) = step(database, seen);
         let asked = steps.into_iter().map(|step| match step {

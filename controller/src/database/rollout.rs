@@ -3,10 +3,11 @@
 use jiff::Timestamp;
 
 use super::kind::{Database, Engine, Upgrade};
+use super::observed::ObservedState;
 use super::plan::{Finding, Step, copies_of, name, server};
-use super::state::Seen;
+use super::upgrade::postgres;
 use super::window::Window;
-use super::{major, scale, template, upgrade};
+use super::{scale, template, upgrade};
 
 /// Annotation: pods are replaced although others lack their data, for the generation of the object that it names.
 pub(super) const ANYWAY: &str = "regent.dev/replace-anyway";
@@ -38,7 +39,7 @@ fn parts_of_series(database: &Database) -> usize {
 }
 
 /// Which version the servers get, and on what way.
-pub(super) fn course(database: &Database, seen: &Seen, now: &str) -> Course {
+pub(super) fn course(database: &Database, seen: &ObservedState, now: &str) -> Course {
     let spec = &database.spec;
     let before = database.status.as_ref().map(|status| status.version.clone());
     let tag = seen.set.as_ref().map(|set| set.version.clone()).or(before).filter(|version| !version.is_empty());
@@ -64,7 +65,7 @@ pub(super) fn course(database: &Database, seen: &Seen, now: &str) -> Course {
     if new[..shared] < old[..shared] {
         let words = format!(
             "the servers have {has}, and their data cannot go back to {wanted}: {}",
-            major::way_back(database, seen, &wanted)
+            postgres::way_back(database, seen, &wanted)
         );
         return refused(database, seen, &tag, has, ("VersionTooLow", words));
     }
@@ -76,9 +77,9 @@ pub(super) fn course(database: &Database, seen: &Seen, now: &str) -> Course {
         return refused(database, seen, &tag, has, ("VersionUnclear", words));
     }
     match spec.engine {
-        Engine::Postgres if same_series(database, &wanted, has) => major::lands(database, seen, wanted),
+        Engine::Postgres if same_series(database, &wanted, has) => postgres::lands(database, seen, wanted),
         _ if same_series(database, &wanted, has) => Course::plain(wanted),
-        Engine::Postgres => major::course(database, seen, upgrade::Change { tag: &tag, has, wanted: &wanted }, now),
+        Engine::Postgres => postgres::course(database, seen, upgrade::Change { tag: &tag, has, wanted: &wanted }, now),
         Engine::Mysql | Engine::Mariadb => {
             upgrade::course(database, seen, upgrade::Change { tag: &tag, has, wanted: &wanted }, now)
         }
@@ -86,7 +87,7 @@ pub(super) fn course(database: &Database, seen: &Seen, now: &str) -> Course {
 }
 
 /// Nobody gets another server than he has.
-pub(super) fn refused(database: &Database, seen: &Seen, tag: &str, has: &str, why: (&'static str, String)) -> Course {
+pub(super) fn refused(database: &Database, seen: &ObservedState, tag: &str, has: &str, why: (&'static str, String)) -> Course {
     let is_between = !same_series(database, tag, has);
     let least = seen.set.as_ref().filter(|_| is_between).map_or(0, |set| set.partition);
     // Without pods Kubernetes would finish what has begun.
@@ -97,7 +98,7 @@ pub(super) fn refused(database: &Database, seen: &Seen, tag: &str, has: &str, wh
 }
 
 /// The version that the data have been in last, as its server says it; empty: in none. `None`: an older controller has not written it down.
-pub(super) fn data_version(database: &Database, seen: &Seen) -> Option<String> {
+pub(super) fn data_version(database: &Database, seen: &ObservedState) -> Option<String> {
     let served = seen.view.as_ref().and_then(|view| {
         let primary = view.members.iter().find(|member| Some(member.id) == view.primary)?;
         Some(primary.version.clone()).filter(|version| !version.is_empty())
@@ -109,7 +110,7 @@ pub(super) fn data_version(database: &Database, seen: &Seen) -> Option<String> {
 }
 
 /// Whether new pods get servers of another series than that of the data.
-pub(super) fn is_between(database: &Database, seen: &Seen) -> bool {
+pub(super) fn is_between(database: &Database, seen: &ObservedState) -> bool {
     let has = data_version(database, seen).filter(|has| !has.is_empty());
     seen.set.as_ref().zip(has).is_some_and(|(set, has)| !same_series(database, &set.version, &has))
 }
@@ -130,7 +131,7 @@ fn numbers(text: &str) -> Vec<u32> {
 /// Pods below this number stay as they are. A server that does not start after a change (a misspelt setting) stops the roll-out at the
 /// first pod, for Kubernetes alone would go on: a pod is ready long before its server is.
 /// `made_of` is what the pods shall be made of.
-pub(super) fn partition(database: &Database, seen: &Seen, made_of: &str, now: &str) -> i32 {
+pub(super) fn partition(database: &Database, seen: &ObservedState, made_of: &str, now: &str) -> i32 {
     let last = scale::pods(database, seen) - 1;
     let Some(set) = seen.set.as_ref().filter(|_| database.spec.running && !is_down(database, seen, now)) else { return 0 };
     let begins = !template::same_pods(&set.made_of, made_of);
@@ -150,18 +151,18 @@ pub(super) fn partition(database: &Database, seen: &Seen, made_of: &str, now: &s
 }
 
 /// The highest pod that is not yet as it shall be, with all data.
-fn next_pod(database: &Database, seen: &Seen) -> i32 {
+fn next_pod(database: &Database, seen: &ObservedState) -> i32 {
     let is_done = |number: &i32| seen.renewed.contains(number) && has_copy(database, seen, *number);
     (0..scale::pods(database, seen)).rev().find(|number| !is_done(number)).unwrap_or(0)
 }
 
-fn has_copy(database: &Database, seen: &Seen, number: i32) -> bool {
+fn has_copy(database: &Database, seen: &ObservedState, number: i32) -> bool {
     let pod = format!("{}-{number}", name(database));
     seen.view.as_ref().is_some_and(|view| copies_of(view).any(|copy| copy == pod))
 }
 
 /// The other pods that are not seen to have data, where the end of pod `number` would stop writes. No budget binds a StatefulSet.
-fn missing_beside(database: &Database, seen: &Seen, number: i32) -> Vec<String> {
+fn missing_beside(database: &Database, seen: &ObservedState, number: i32) -> Vec<String> {
     // Older servers cannot follow a newer primary: only their replacement gives them data.
     let has_both = seen.set.as_ref().is_some_and(|set| set.older.is_some());
     let upgrades = has_both || database.status.as_ref().is_some_and(|status| status.upgrade.is_some());
@@ -178,12 +179,12 @@ fn missing_beside(database: &Database, seen: &Seen, number: i32) -> Vec<String> 
 }
 
 /// That no agent answers may be the controller's own trouble.
-fn serves(seen: &Seen) -> bool {
+fn serves(seen: &ObservedState) -> bool {
     seen.view.as_ref().map_or(seen.has_primary, |view| server(view).is_some())
 }
 
 /// Why the next pod is not replaced though it is its turn. One that Kubernetes was given it may be ending already.
-pub(super) fn held_up(database: &Database, seen: &Seen) -> Option<String> {
+pub(super) fn held_up(database: &Database, seen: &ObservedState) -> Option<String> {
     let (next, name) = (next_pod(database, seen), name(database));
     let missing = missing_beside(database, seen, next);
     let waits = seen.set.as_ref().is_some_and(|set| set.partition > next) && !seen.renewed.contains(&next) && !missing.is_empty();
@@ -199,7 +200,7 @@ pub(super) fn held_up(database: &Database, seen: &Seen) -> Option<String> {
 
 /// Before pods from number `partition` on become what `made_of` says: a primary among them goes to the first pod, which is replaced last.
 /// Otherwise each of them may be the next primary, and hand over again.
-pub(super) fn way(database: &Database, seen: &Seen, made_of: &str, partition: i32) -> Option<Step> {
+pub(super) fn way(database: &Database, seen: &ObservedState, made_of: &str, partition: i32) -> Option<Step> {
     let (set, view) = seen.set.as_ref().zip(seen.view.as_ref()).filter(|_| database.spec.running)?;
     let number = |pod: &str| pod.strip_prefix(name(database))?.strip_prefix('-')?.parse::<i32>().ok();
     let pod = server(view)?;
@@ -223,7 +224,7 @@ pub(super) fn waits(database: &Database, now: &str) -> Option<String> {
     (!open).then(|| format!("a change waits for its window, {text}: remove `restarts` to have it now"))
 }
 
-fn is_down(database: &Database, seen: &Seen, now: &str) -> bool {
+fn is_down(database: &Database, seen: &ObservedState, now: &str) -> bool {
     let known = database.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
     let since = known.iter().find(|condition| condition.type_ == "Serving" && condition.status == "False");
     let since = since.and_then(|condition| condition.last_transition_time.parse::<Timestamp>().ok());

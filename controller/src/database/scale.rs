@@ -4,32 +4,32 @@
 //! when all who stay have the data, and as many wake as have fallen asleep.
 
 use super::kind::Database;
+use super::observed::ObservedState;
 use super::plan::{copies_of, name};
 use super::rollout;
-use super::state::Seen;
 
 /// The number of its pods while it runs.
-pub(super) fn pods(database: &Database, seen: &Seen) -> i32 {
+pub(super) fn pods(database: &Database, seen: &ObservedState) -> i32 {
     let (wanted, has) = (database.spec.members, seen.set.as_ref().map_or(0, |set| set.members));
     let waits = has > 0 && has != wanted && (rollout::is_between(database, seen) || !seen.in_the_way.is_empty());
     if waits || lacking(database, seen).is_some() { has } else { wanted }
 }
 
 /// Why there are not more of them.
-pub(super) fn in_the_way(seen: &Seen) -> Option<String> {
+pub(super) fn in_the_way(seen: &ObservedState) -> Option<String> {
     let claims = Some(seen.in_the_way.join(", ")).filter(|claims| !claims.is_empty())?;
     Some(format!("a new member would mount {claims}, which is somebody else's: there are more members once that is gone"))
 }
 
 /// Why pods stay that are not wanted any more.
-pub(super) fn waits(database: &Database, seen: &Seen) -> Option<String> {
+pub(super) fn waits(database: &Database, seen: &ObservedState) -> Option<String> {
     let lacking = lacking(database, seen).filter(|_| database.spec.running)?;
     let (name, members) = (name(database), database.spec.members);
     Some(format!("the pods from {name}-{members} on go when all that stay have all data: {name}-{lacking} has not"))
 }
 
 /// The first pod that stays without a copy, while others shall go.
-fn lacking(database: &Database, seen: &Seen) -> Option<i32> {
+fn lacking(database: &Database, seen: &ObservedState) -> Option<i32> {
     let wanted = database.spec.members;
     seen.set.as_ref().filter(|set| set.members > wanted)?;
     let has_copy = |number: &i32| {

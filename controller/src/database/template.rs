@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use super::connection::{Account, print};
 use super::kind::{Database, DatabaseSpec, Durability, Engine};
-use super::origin::Place;
+use super::restore::origin::Place;
 use super::tune::{Had, Tuned};
 use crate::cluster::objects::{Kind, Object};
 use crate::inject::PREFER_OWN;

@@ -7,15 +7,18 @@
 //!
 //! None of that begins while nobody serves, and a database that falls asleep before anybody has decided wakes with the old servers.
 
+pub(crate) mod postgres;
+
 use kube::ResourceExt;
 use regent_core::Reason;
 use regent_core::versions::{Version, by_way_of};
 
+use super::backup::catalog;
 use super::kind::{Database, Upgrade};
+use super::observed::ObservedState;
 use super::plan::{Step, copies_of, name, server};
 use super::rollout::{Course, refused, same_series, waits};
-use super::state::Seen;
-use super::{recovery, restore, scale};
+use super::{restore, scale};
 
 /// Annotation: the version that all members shall have. One of them has it already when a person is asked for this word. Behind a `/`
 /// anything that makes it another word than the last one.
@@ -51,7 +54,7 @@ pub(super) fn before(database: &Database, has: &str) -> Option<String> {
 }
 
 /// How the servers of `database` come to another series.
-pub(super) fn course(database: &Database, seen: &Seen, change: Change<'_>, now: &str) -> Course {
+pub(super) fn course(database: &Database, seen: &ObservedState, change: Change<'_>, now: &str) -> Course {
     let Change { tag, has, wanted } = change;
     let versions = Version::of(has).zip(Version::of(wanted));
     let engine = database.spec.engine.kind();
@@ -70,7 +73,7 @@ pub(super) fn course(database: &Database, seen: &Seen, change: Change<'_>, now: 
     let mut upgrade = Upgrade { from, to: wanted.to_owned(), since, ..Upgrade::default() };
     let mut course = match stage(database, seen, change, &upgrade, now) {
         Stage::Saves => {
-            let record = recovery::record(database, &backup_of(database, &upgrade));
+            let record = catalog::record(database, &backup_of(database, &upgrade));
             let words = format!("{wanted} waits for a backup, which is being made");
             Course { steps: vec![Step::Apply(record)], ..Course::stay(upgrade.from.clone(), ("UpgradeWaits", words)) }
         }
@@ -93,7 +96,7 @@ pub(super) fn course(database: &Database, seen: &Seen, change: Change<'_>, now: 
     course
 }
 
-fn stage(database: &Database, seen: &Seen, change: Change<'_>, upgrade: &Upgrade, now: &str) -> Stage {
+fn stage(database: &Database, seen: &ObservedState, change: Change<'_>, upgrade: &Upgrade, now: &str) -> Stage {
     let begun = seen.set.is_some() && !same_series(database, change.tag, change.has);
     let decided = word(database) == Some(change.wanted);
     match (database.spec.running, begun) {
@@ -106,7 +109,7 @@ fn stage(database: &Database, seen: &Seen, change: Change<'_>, upgrade: &Upgrade
 }
 
 /// No server has the new series yet.
-fn begins(database: &Database, seen: &Seen, wanted: &str, decided: bool, upgrade: &Upgrade) -> Stage {
+fn begins(database: &Database, seen: &ObservedState, wanted: &str, decided: bool, upgrade: &Upgrade) -> Stage {
     let (spec, waits) = (&database.spec, |words: String| Stage::Waits(format!("{wanted} waits: {words}")));
     let Some(view) = seen.view.as_ref().filter(|view| server(view).is_some()) else {
         // It was taken back too late: these servers never start again.
@@ -139,13 +142,13 @@ fn begins(database: &Database, seen: &Seen, wanted: &str, decided: bool, upgrade
 }
 
 /// Whether all data but those of pod `but` have had a newer server than they have now.
-fn has_gone(seen: &Seen, but: &str) -> bool {
+fn has_gone(seen: &ObservedState, but: &str) -> bool {
     let mut members = seen.view.iter().flat_map(|view| &view.members).filter(|member| member.name != but).peekable();
     members.peek().is_some() && members.all(|member| Reason::DataTooNew.is_in(&member.why_not))
 }
 
 /// The last pod has the new series, or gets it.
-fn tried(database: &Database, seen: &Seen, wanted: &str, decided: bool, now: &str) -> Stage {
+fn tried(database: &Database, seen: &ObservedState, wanted: &str, decided: bool, now: &str) -> Stage {
     let (name, pod, last) = (name(database), last_of(database, seen), scale::pods(database, seen) - 1);
     let from = database.status.as_ref().and_then(|status| status.upgrade.as_ref()).map_or("", |known| &known.from);
     let is_there = seen.view.as_ref().is_some_and(|view| {
@@ -171,11 +174,11 @@ fn tried(database: &Database, seen: &Seen, wanted: &str, decided: bool, now: &st
     }
 }
 
-pub(super) fn last_of(database: &Database, seen: &Seen) -> String {
+pub(super) fn last_of(database: &Database, seen: &ObservedState) -> String {
     format!("{}-{}", name(database), scale::pods(database, seen) - 1)
 }
 
-fn first_words(database: &Database, seen: &Seen, wanted: &str, from: &str) -> String {
+fn first_words(database: &Database, seen: &ObservedState, wanted: &str, from: &str) -> String {
     let pod = last_of(database, seen);
     if scale::pods(database, seen) < 2 {
         return format!(
@@ -199,5 +202,4 @@ pub(super) fn word(database: &Database) -> Option<&str> {
 }
 
 #[cfg(test)]
-#[path = "upgrade_tests.rs"]
 mod tests;

@@ -12,11 +12,11 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use kube::{Client, ResourceExt};
 
-use super::act::{LookError, see_to};
+use super::apply::{LookError, see_to};
 use super::backup::Backup;
 use super::defaults::Defaults;
-use super::figures::Figures;
 use super::kind::Database;
+use super::metrics::Figures;
 use super::template::MAKER;
 use crate::client::Clients;
 use crate::health::Pulse;

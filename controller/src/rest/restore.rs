@@ -10,7 +10,7 @@ use super::route::{self, Place};
 use super::upstream::{Kind, Upstream};
 use crate::database::backup::Backup;
 use crate::database::kind::Engine;
-use crate::database::origin::version_of;
+use crate::database::restore::origin::version_of;
 use crate::http::Reply;
 use crate::inject::bytes;
 

@@ -2,7 +2,7 @@
 //!
 //! The SQL mode `NO_DIR_IN_CREATE` cannot do this. It fails under strict mode on MariaDB, and replayed routines would store it.
 
-use regent_engine::my_tokens::significant;
+use regent_engine::mysql_family::tokens::significant;
 
 /// Returns whether the statement had such an option.
 pub(super) fn blank(sql: &mut [u8]) -> bool {

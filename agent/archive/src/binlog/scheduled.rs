@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use regent_engine::my_tokens::{significant, unquoted};
+use regent_engine::mysql_family::tokens::{significant, unquoted};
 
 /// Whether a scheduled event is disabled, by database and name in lower case.
 pub(crate) type IsDisabled = BTreeMap<(String, String), bool>;

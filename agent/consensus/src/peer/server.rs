@@ -24,9 +24,9 @@ use hyper::header::{CONNECTION, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
+use regent_connlimit::{Limiter, Limits, Slot, Yields};
 use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest};
-use regent_doors::{Doors, Limits, Place, Yields};
 use rustls::pki_types::CertificateDer;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -100,7 +100,7 @@ struct Caller {
     /// By which of our certificates that was found good last ([`Tls::edition`]).
     believed: AtomicU64,
     /// Among the connections of its member.
-    place: Place,
+    place: Slot,
 }
 
 type Reply = Result<Response<Body>, (StatusCode, String)>;
@@ -110,7 +110,7 @@ type Reply = Result<Response<Body>, (StatusCode, String)>;
 impl Server {
     /// Accepts connections, until dropped. Ends all of them then.
     pub(crate) async fn run(self: Arc<Self>, listener: TcpListener) {
-        let (strangers, callers) = (Doors::new(STRANGERS), Doors::new(CALLERS));
+        let (strangers, callers) = (Limiter::new(STRANGERS), Limiter::new(CALLERS));
         let mut connections = JoinSet::new();
         loop {
             while connections.try_join_next().is_some() {}
@@ -134,7 +134,7 @@ impl Server {
         }
     }
 
-    async fn connection(self: Arc<Self>, stream: TcpStream, place: Place, callers: &Arc<Doors>) -> Result<(), String> {
+    async fn connection(self: Arc<Self>, stream: TcpStream, place: Slot, callers: &Arc<Limiter>) -> Result<(), String> {
         socket::tune(&stream, self.dead_after).map_err(|error| error.to_string())?;
         let socket = stream.as_fd().try_clone_to_owned().map_err(|error| error.to_string())?;
         let (edition, config) = self.tls.server_edition();

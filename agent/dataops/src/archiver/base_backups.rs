@@ -22,7 +22,6 @@ use super::drills::Drills;
 use super::status::Status;
 use crate::backup::heartbeat::Pulse;
 use crate::backup::report;
-use crate::restore;
 
 /// How often it is looked whether one is due.
 const LOOK: Duration = Duration::from_secs(10);

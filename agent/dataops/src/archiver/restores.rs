@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use regent_node::config::source::Source;
-use regent_node::state::exchange;
 use regent_node::state::restore_request::{RestoreRequest, RestoreResult, SAID, WANTED};
 use regent_sys::file::{create_shared, write_shared};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};

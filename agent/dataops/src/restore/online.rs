@@ -112,7 +112,7 @@ pub(crate) fn see_fit(config: &Config) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// There is nothing of that kind to do.
-pub(super) async fn end(config: &Config, me: MemberId, wish: &TargetArgs) -> anyhow::Result<()> {
+pub(super) async fn end(config: &Config, wish: &TargetArgs) -> anyhow::Result<()> {
     let database = config.database.as_ref().context("a witness has no database")?;
     let data = &database.data_dir;
     let (kept, gone) = (beside_with(data, KEPT), beside_with(data, GONE));

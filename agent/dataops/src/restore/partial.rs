@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use regent_archive::Agent;
 use regent_core::{EngineKind, Epoch, MemberId};
-use regent_engine::part::{Destination, FIFO, Primary, Report, STAGING, Script, split_names};
+use regent_engine::partial_restore::{Destination, FIFO, Primary, Report, STAGING, Script, split_names};
 use regent_engine::{Part, Secret};
 use regent_node::config::Config;
 use regent_node::disk_reserve;

@@ -9,8 +9,8 @@ use anyhow::{anyhow, bail};
 use regent_archive::restore::judge;
 use regent_archive::{Log, Progress, replay as log_files};
 use regent_core::{EngineKind, Position};
-use regent_engine::alone::Handover;
-use regent_engine::{Alone, EngineError, Fault, Renewal, Secret};
+use regent_engine::temporary::Handover;
+use regent_engine::{EngineError, Fault, Renewal, Secret, TemporaryOps};
 use regent_node::server::temporary::TemporaryServer;
 use tokio::time::{Instant, sleep};
 use watch::{STANDS_STILL, Verdict, Watch};
@@ -92,7 +92,7 @@ pub(super) async fn run(
 
 async fn to_the_end(
     server: &TemporaryServer,
-    alone: &dyn Alone,
+    alone: &dyn TemporaryOps,
     way: (&Position, &Position),
     made: &Secret,
     interrupted: Interrupted,
@@ -127,7 +127,11 @@ async fn to_the_end(
 }
 
 /// Waits until the server has applied everything.
-async fn watch(server: &TemporaryServer, alone: &dyn Alone, (from, to): (&Position, &Position)) -> Result<Position, EngineError> {
+async fn watch(
+    server: &TemporaryServer,
+    alone: &dyn TemporaryOps,
+    (from, to): (&Position, &Position),
+) -> Result<Position, EngineError> {
     let teller = ProgressReport::new("applying the log");
     let total = to.amount().saturating_sub(from.amount());
     let (mut watch, began, mut begun) = (Watch::default(), Instant::now(), false);

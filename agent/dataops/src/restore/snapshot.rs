@@ -22,8 +22,8 @@ use regent_archive::catalogue::Base;
 use regent_archive::restore::judge;
 use regent_archive::{BaseId, Manifest, Place, Store, replay as log_files};
 use regent_core::{EngineKind, MemberId, Position};
-use regent_engine::alone::Handover;
-use regent_engine::{Alone, EngineError, Fault, Renewal, Secret};
+use regent_engine::temporary::Handover;
+use regent_engine::{EngineError, Fault, Renewal, Secret, TemporaryOps};
 use regent_kube::Happening;
 use regent_node::config::Config;
 use regent_node::config::source::Source;
@@ -212,7 +212,7 @@ async fn fill(
 
 /// A server that runs on the copy, and follows nobody.
 struct Running<'s> {
-    alone: &'s dyn Alone,
+    alone: &'s dyn TemporaryOps,
     engine: EngineKind,
     held: Position,
 }
@@ -223,7 +223,7 @@ impl<'s> Running<'s> {
     /// Starts it with the present passwords; returns when it has applied all that came with the volume.
     async fn start(server: &'s TemporaryServer, made: &Secret) -> anyhow::Result<Self> {
         let engine = server.engine();
-        let alone = engine.block_on().context("there are no private servers of this engine")?;
+        let alone = engine.alone().context("there are no private servers of this engine")?;
         let mut attempt = 0;
         let held = loop {
             attempt += 1;
@@ -265,7 +265,7 @@ impl<'s> Running<'s> {
     }
 }
 
-async fn settle(server: &TemporaryServer, alone: &dyn Alone, renewal: Renewal) -> Result<Position, EngineError> {
+async fn settle(server: &TemporaryServer, alone: &dyn TemporaryOps, renewal: Renewal) -> Result<Position, EngineError> {
     let (engine, host) = (server.engine(), server.host());
     let mut started = pin!(server.start_renewed(renewal));
     let status = loop {

@@ -8,7 +8,7 @@ use regent_archive::Log;
 use regent_core::versions::Version;
 use regent_core::{EngineKind, MemberId};
 use regent_engine::Secret;
-use regent_engine::alone::Handover;
+use regent_engine::temporary::Handover;
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_supervisor::protocol::{Ask, Done, Job, Tool};

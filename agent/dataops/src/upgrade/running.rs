@@ -15,7 +15,6 @@ use regent_core::MemberId;
 use regent_core::backup::{Rehearsal, UpgradeStep};
 use regent_node::config::Config;
 use regent_node::state::backup_status::{REHEARSAL, rehearsal};
-use regent_node::state::exchange;
 use regent_node::{clock, disk_reserve};
 use regent_sys::file::write_shared;
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, ensure};
 use regent_core::MemberId;
-use regent_engine::{Ancestor, Donor, Successor};
+use regent_engine::{Ancestor, Donor, MajorUpgrade};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_supervisor::protocol::{Ask, Job};
@@ -306,7 +306,7 @@ pub(super) fn clear(data: &Path) -> anyhow::Result<()> {
     fs::remove_file(&mark).with_context(|| format!("cannot remove {}", mark.display()))
 }
 
-fn successor(server: &TemporaryServer) -> anyhow::Result<&dyn Successor> {
+fn successor(server: &TemporaryServer) -> anyhow::Result<&dyn MajorUpgrade> {
     server.engine().successor().context("this engine needs no upgrade of its data")
 }
 

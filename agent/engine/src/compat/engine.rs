@@ -8,8 +8,9 @@ use regent_supervisor::protocol::{Ask, Job, Start, StopMode};
 
 use crate::traits::{self, DatabaseEngine};
 use crate::{
-    Alone, Attached, Certificate, Contents, Demoted, Donor, EngineError, Fault, Held, Heritage, Host, Outside, Parts, Passwords,
-    People, Place, READ_LOG, Renewal, Secret, Shown, Status, Stored, Successor, SyncRule, Upstream, Wire, Writer, postgres,
+    Attached, Certificate, Contents, Demoted, Donor, EngineError, ExternalServer, Fault, Held, Heritage, Host, MajorUpgrade,
+    Parts, Passwords, Place, READ_LOG, Renewal, ReplicationTls, Secret, Shown, Status, Stored, SyncRule, TemporaryOps, Upstream,
+    UserAccounts, Writer, postgres,
 };
 
 /// All of [`traits`] in one trait. Each method is documented there.
@@ -17,7 +18,7 @@ use crate::{
 #[allow(missing_docs, reason = "see `traits`")]
 pub trait Engine: Send + Sync {
     fn kind(&self) -> EngineKind;
-    fn wire(&self) -> &Wire;
+    fn wire(&self) -> &ReplicationTls;
     async fn prepare_start(&self, _host: &dyn Host) -> Result<(), EngineError> {
         Ok(())
     }
@@ -28,7 +29,7 @@ pub trait Engine: Send + Sync {
     }
     fn renew(&self, made: &Secret) -> Renewal;
     fn passwords(&self) -> &dyn Passwords;
-    fn people(&self) -> &dyn People;
+    fn people(&self) -> &dyn UserAccounts;
     fn stop_mode(&self) -> StopMode;
     async fn initialise(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError>;
     async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &Heritage) -> Result<(), EngineError>;
@@ -46,13 +47,13 @@ pub trait Engine: Send + Sync {
         None
     }
     fn parts(&self) -> &dyn Parts;
-    fn alone(&self) -> Option<&dyn Alone> {
+    fn alone(&self) -> Option<&dyn TemporaryOps> {
         None
     }
-    fn successor(&self) -> Option<&dyn Successor> {
+    fn successor(&self) -> Option<&dyn MajorUpgrade> {
         None
     }
-    fn outside(&self, _place: &Place) -> Option<Box<dyn Outside>> {
+    fn outside(&self, _place: &Place) -> Option<Box<dyn ExternalServer>> {
         None
     }
     fn logical(&self, _place: &Place, _cluster_id: &str) -> Option<postgres::Logical> {
@@ -154,7 +155,7 @@ impl<T: DatabaseEngine + Parts> Engine for T {
     fn kind(&self) -> EngineKind {
         traits::DatabaseEngine::kind(self)
     }
-    fn wire(&self) -> &Wire {
+    fn wire(&self) -> &ReplicationTls {
         traits::Tls::wire(self)
     }
     async fn prepare_start(&self, host: &dyn Host) -> Result<(), EngineError> {
@@ -175,7 +176,7 @@ impl<T: DatabaseEngine + Parts> Engine for T {
     fn passwords(&self) -> &dyn Passwords {
         traits::Accounts::passwords(self)
     }
-    fn people(&self) -> &dyn People {
+    fn people(&self) -> &dyn UserAccounts {
         traits::Accounts::people(self)
     }
     fn stop_mode(&self) -> StopMode {
@@ -214,13 +215,13 @@ impl<T: DatabaseEngine + Parts> Engine for T {
     fn parts(&self) -> &dyn Parts {
         self
     }
-    fn alone(&self) -> Option<&dyn Alone> {
+    fn alone(&self) -> Option<&dyn TemporaryOps> {
         traits::Backup::alone(self)
     }
-    fn successor(&self) -> Option<&dyn Successor> {
+    fn successor(&self) -> Option<&dyn MajorUpgrade> {
         traits::Backup::successor(self)
     }
-    fn outside(&self, place: &Place) -> Option<Box<dyn Outside>> {
+    fn outside(&self, place: &Place) -> Option<Box<dyn ExternalServer>> {
         traits::Import::outside(self, place)
     }
     fn logical(&self, place: &Place, cluster_id: &str) -> Option<postgres::Logical> {

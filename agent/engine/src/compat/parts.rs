@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use regent_supervisor::protocol::{FileContent, Job, Tool};
 
 use crate::error::EngineError;
-use crate::part::Part;
+use crate::partial_restore::Part;
 
 /// The timeout of a dump or a load.
 const LONGEST: Duration = Duration::from_secs(7 * 24 * 3600);

@@ -7,8 +7,8 @@ use regent_core::EngineKind;
 
 use super::Access;
 use crate::error::{EngineError, Fault};
-use crate::my_dump::log_status;
-use crate::my_session::{Call, Row, Session, Target};
+use crate::mysql_family::dump::log_status;
+use crate::mysql_family::session::{Call, Row, Session, Target};
 
 /// Some of the questions look at every table.
 const LIMIT: Duration = Duration::from_secs(300);

@@ -7,15 +7,14 @@ use regent_core::server_settings::plain_name;
 use regent_core::versions::{self, Version};
 use regent_core::{EngineKind, MemberId};
 
-use super::family;
 use super::family_facts::Facts;
 use super::family_settings::Settings;
-use super::{Examined, Finding, Heritage};
+use super::{Examined, Finding, Heritage, family};
 use crate::config::Config;
 use crate::error::EngineError;
-use crate::my_rights::Rights;
-use crate::my_session::{Call, Target};
-use crate::outside::Place;
+use crate::external::Place;
+use crate::mysql_family::privileges::Rights;
+use crate::mysql_family::session::{Call, Target};
 
 /// What describes the files: a copy cannot be opened with another value, and with another default nobody may say nothing.
 const OF_THE_FILES: [(&str, &str); 4] = [

@@ -1,5 +1,5 @@
 //! A variable that the server calls changed while it ran. MySQL says so, too, once any session has set it for itself, and has forgotten
-//! then that a file gave it. Regent's own sessions ([`crate::my_setup`]) and most drivers do that.
+//! then that a file gave it. Regent's own sessions ([`crate::mysql_family::setup`]) and most drivers do that.
 
 use regent_core::EngineKind;
 

@@ -3,9 +3,9 @@
 use regent_core::MemberId;
 
 use crate::config::{Application, Config, Secret, replication_account};
-use crate::my_session::{identifier, literal};
-use crate::people;
-use crate::renewal::Dialect;
+use crate::mysql_family::session::{identifier, literal};
+use crate::password_recovery::Dialect;
+use crate::user_accounts;
 
 /// The agent's own account.
 pub(super) const ADMIN: &str = "regent";
@@ -33,7 +33,7 @@ fn by_hash(password: &Secret) -> String {
 
 /// A password as `mysql_native_password` stores it.
 pub(super) fn hash(password: &Secret) -> String {
-    crate::people::native_hash(password.reveal())
+    crate::user_accounts::native_hash(password.reveal())
 }
 
 /// The account that a member's receiver uses: another one while it must not acknowledge, so that the primary can tell
@@ -159,9 +159,9 @@ fn application_sql(application: &Application, owner: &Secret) -> String {
              GRANT {rights} ON {pattern}.* TO {user};\n"
         )
     };
-    let rights = application.owner.as_ref().map_or("ALL PRIVILEGES", |_| people::WRITES);
+    let rights = application.owner.as_ref().map_or("ALL PRIVILEGES", |_| user_accounts::WRITES);
     let own = (application.user.as_str(), application.password.clone(), rights);
-    std::iter::once(own).chain(people::beside(application, owner)).map(account).collect()
+    std::iter::once(own).chain(user_accounts::beside(application, owner)).map(account).collect()
 }
 
 #[cfg(test)]

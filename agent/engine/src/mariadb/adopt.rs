@@ -8,7 +8,7 @@ use crate::adoption::{OWN_ACCOUNTS, STATEMENTS, stop, until_up};
 use crate::config::Secret;
 use crate::error::EngineError;
 use crate::host::Host;
-use crate::my_session::{Call, literal};
+use crate::mysql_family::session::{Call, literal};
 use crate::traits::*;
 
 const ADOPT: &str = "adopt the data";

@@ -21,9 +21,10 @@ use super::state::{Snapshot, parse, reached};
 use crate::config::{Config, Secret};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::my_session::{Call, Session, literal};
+use crate::mysql_family::external_files;
+use crate::mysql_family::session::{Call, Session, literal};
 use crate::types::Donor;
-use crate::{first_start, my_homes, people};
+use crate::{bootstrap, user_accounts};
 
 /// For work whose size is known.
 const SHORT_JOB: Duration = Duration::from_secs(120);
@@ -44,15 +45,15 @@ const POSITION_FILES: [&str; 2] = ["mariadb_backup_binlog_info", "xtrabackup_bin
 /// See [`crate::traits::Lifecycle::initialise`].
 pub(super) async fn initialise(host: &dyn Host, config: &Config, members: &[MemberId]) -> Result<(), EngineError> {
     const DOING: &str = "initialise the data directory";
-    first_start::begin(host).await?;
-    let owner = people::owners_password(config);
+    bootstrap::begin(host).await?;
+    let owner = user_accounts::owners_password(config);
     make(host, config, DOING, bootstrap(config, members, &owner)).await?;
-    my_homes::place(host, config, DOING).await?;
-    let found = first_start::find(host, config).await?;
+    external_files::place(host, config, DOING).await?;
+    let found = bootstrap::find(host, config).await?;
     if found.is_work() {
-        first_start::run_scripts(host, &found, scripts(config, &owner)).await?;
+        bootstrap::run_scripts(host, &found, scripts(config, &owner)).await?;
     }
-    first_start::end(host).await
+    bootstrap::end(host).await
 }
 
 /// The system tables in an empty directory, and `accounts`, by statements. Nothing of this becomes history.
@@ -77,16 +78,16 @@ pub(super) async fn make(host: &dyn Host, config: &Config, doing: &'static str, 
     run(host, doing, job, MAKE).await
 }
 
-fn scripts(config: &Config, owner: &Secret) -> first_start::Scripts {
+fn scripts(config: &Config, owner: &Secret) -> bootstrap::Scripts {
     let alone = ["default-time-zone=SYSTEM", "skip-networking", "skip-log-bin", "read-only=OFF", "init-connect="];
-    first_start::family_scripts(config, "mariadb", &config.run_dir.join("mariadb.sock"), launch::start(config), &alone, owner)
+    bootstrap::family_scripts(config, "mariadb", &config.run_dir.join("mariadb.sock"), launch::start(config), &alone, owner)
 }
 
 /// See [`crate::traits::Reclone::donation`].
 pub(super) fn donation(config: &Config, stdout: &Path) -> Job {
     let run = config.run_dir.display();
     let file = config.run_dir.join("donation.cnf");
-    let secret = first_start::option_file(config, "mariadb-backup", &format!("{run}/mariadb.sock")) + "skip-ssl\n";
+    let secret = bootstrap::option_file(config, "mariadb-backup", &format!("{run}/mariadb.sock")) + "skip-ssl\n";
     let args = vec![
         format!("--defaults-file={}", file.display()),
         "--backup".to_owned(),
@@ -122,7 +123,7 @@ pub(super) async fn reclone(host: &dyn Host, config: &Config, donor: &Donor) -> 
         return Err(EngineError::new(DOING, Fault::DiskFull, detail));
     }
     let target = copy_dir(config);
-    my_homes::look(host, config, DOING).await?;
+    external_files::look(host, config, DOING).await?;
     ask(host, DOING, Job::PrepareNew, REMOVE).await?;
     host.progress(0.02, &format!("receiving the copy from {}", donor.member));
     let args = vec!["-x".to_owned(), "-C".to_owned(), target.display().to_string()];
@@ -144,7 +145,7 @@ pub(super) async fn reclone(host: &dyn Host, config: &Config, donor: &Donor) -> 
         format!("--tmpdir={}", config.run_dir.display()),
     ];
     run(host, DOING, tool(Tool::MariadbBackup, args, COPY), COPY).await?;
-    my_homes::place(host, config, DOING).await?;
+    external_files::place(host, config, DOING).await?;
     host.progress(1.0, "the copy is complete");
     Ok(())
 }

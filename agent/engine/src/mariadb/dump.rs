@@ -14,15 +14,15 @@ use regent_supervisor::protocol::{FileContent, Job, Tool};
 
 use super::copy::{COPY, REMOVE, ask, copy_dir, make, tool};
 use super::{accounts, launch};
+use crate::bootstrap::option_file;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::first_start::option_file;
+use crate::external::Place;
 use crate::host::Host;
-use crate::my_copy::{Source, names, step};
-use crate::my_dump::{self, ASKS, DOING, login_file};
-use crate::my_homes;
-use crate::my_session::{Call, Target, literal};
-use crate::outside::Place;
+use crate::mysql_family::copy::{Source, names, step};
+use crate::mysql_family::dump::{ASKS, DOING, login_file};
+use crate::mysql_family::session::{Call, Target, literal};
+use crate::mysql_family::{dump, external_files};
 
 const KIND: EngineKind = EngineKind::Mariadb;
 
@@ -60,34 +60,34 @@ pub(super) async fn take(
     let call = Call::new(DOING, ASKS);
     let mut session = source.connect(&call).await?;
     let version = session.row(&call, "SELECT @@version AS version").await?.unwrap_or_default();
-    my_dump::versions(host, KIND, version.text("version")).await?;
-    let bytes = my_dump::size(&mut session, &call, KIND).await?;
+    dump::versions(host, KIND, version.text("version")).await?;
+    let bytes = dump::size(&mut session, &call, KIND).await?;
     let left_out = if place.is_site { LEFT_OUT_OF_SITE } else { LEFT_OUT };
-    let dump = my_dump::system_tables(&mut session).await?;
+    let dump = dump::system_tables(&mut session).await?;
     drop(session);
-    if my_dump::is_there(host, bytes).await? {
+    if dump::is_there(host, bytes).await? {
         return Ok(());
     }
-    my_homes::look(host, config, DOING).await?;
+    external_files::look(host, config, DOING).await?;
     ask(host, DOING, Job::PrepareNew, REMOVE).await?;
     let reader = reader(config);
     make(host, &reader, DOING, accounts::empty(&reader)).await?;
     let from = (place, config.wire.anchors(MemberId::OUTSIDE));
     let own = Target::new("127.0.0.1", reader.port, accounts::ADMIN, &reader.admin_password).without_tls();
     let fill = Box::pin(async {
-        let mut sink = my_dump::connect_when_ready(&own).await?;
+        let mut sink = dump::connect_when_ready(&own).await?;
         let mut source = Source::connect(source).await?;
         let position = snapshot(&mut source).await?;
-        for stand_in in my_dump::stand_ins(&mut source.catalog, left_out).await? {
+        for stand_in in dump::stand_ins(&mut source.catalog, left_out).await? {
             if sink.run(&format!("SHOW GRANTS FOR {}", stand_in.account)).await.is_err() {
                 sink.run(&stand_in.create.join("; ")).await?;
             }
         }
-        my_dump::copy_server(&mut source, &mut sink, left_out).await?;
+        dump::copy_server(&mut source, &mut sink, left_out).await?;
         sink.run(&format!("SET GLOBAL gtid_slave_pos = {}; {}", literal(&position), finish_sql(&reader, members))).await
     });
-    my_dump::run(host, job(&reader, from, dump), (&own, KIND, bytes), fill).await?;
-    my_homes::place(host, config, DOING).await?;
+    dump::run(host, job(&reader, from, dump), (&own, KIND, bytes), fill).await?;
+    external_files::place(host, config, DOING).await?;
     host.progress(1.0, "the copy is complete");
     Ok(())
 }
@@ -118,7 +118,7 @@ fn reader(config: &Config) -> Config {
         wire: Arc::default(),
         ..config.clone()
     };
-    reader.server_settings.retain(|(name, _)| !my_homes::leads_elsewhere(EngineKind::Mariadb, name));
+    reader.server_settings.retain(|(name, _)| !external_files::leads_elsewhere(EngineKind::Mariadb, name));
     reader
 }
 
@@ -142,7 +142,7 @@ fn job(reader: &Config, (place, anchors): (&Place, Option<String>), dump: Vec<St
     let mut secrets = vec![
         FileContent { path: source, text: source_text },
         FileContent { path: own, text: own_text + "default-character-set=utf8mb4\n" },
-        FileContent { path: finish, text: my_dump::READY.to_owned() },
+        FileContent { path: finish, text: dump::READY.to_owned() },
     ];
     secrets.extend(anchors.map(|text| FileContent { path: ca, text }));
     let mut args: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();

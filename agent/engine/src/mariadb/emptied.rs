@@ -5,7 +5,7 @@
 //! could not be applied any more.
 
 use super::relay::STATEMENT;
-use crate::my_session::{Call, Session, SqlError, identifier};
+use crate::mysql_family::session::{Call, Session, SqlError, identifier};
 
 const LIST: &str = "SELECT table_schema AS db, table_name AS name FROM information_schema.tables \
     WHERE engine = 'MEMORY' AND table_schema NOT IN ('information_schema', 'performance_schema')";

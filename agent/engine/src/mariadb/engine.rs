@@ -10,17 +10,17 @@ use regent_core::{EngineKind, MemberId, Position};
 use regent_supervisor::protocol::{Job, Start, StopMode};
 
 use super::state::Snapshot;
-use super::{Mariadb, accounts, copy, emptied, launch, outside, receive, replaced, sync, upgrade, write};
+use super::{Mariadb, accounts, copy, emptied, external, launch, receive, replaced, sync, upgrade, write};
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
 use crate::examine::Heritage;
 use crate::host::Host;
-use crate::my_session::{APPLY, Call};
-use crate::renewal::Renewal;
+use crate::mysql_family::session::{APPLY, Call};
+use crate::mysql_family::{blockers, clients, lock, log_retention, tls};
+use crate::password_recovery::Renewal;
+use crate::replication_tls::{Certificate, ReplicationTls, Shown};
 use crate::traits::*;
 use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
-use crate::wire::{self, Certificate, Shown, Wire};
-use crate::{my_blockers, my_clients, my_kept_log, my_lock, my_tls};
 
 impl DatabaseEngine for Mariadb {
     fn kind(&self) -> EngineKind {
@@ -137,13 +137,13 @@ impl Health for Mariadb {
             Err(failed) => Err(failed.into()),
         };
         let Err(failed) = written else { return Ok(()) };
-        Err(my_lock::explain(failed, write::PROBE, &self.watch, "information_schema.processlist").await)
+        Err(lock::explain(failed, write::PROBE, &self.watch, "information_schema.processlist").await)
     }
 
     async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
         let call = Call::new("count", deadline);
         // Clients may have taken all places at their own port.
-        crate::my_counts::counts(&self.logged, "information_schema.PROCESSLIST", sizes, &call).await
+        crate::mysql_family::counters::counts(&self.logged, "information_schema.PROCESSLIST", sizes, &call).await
     }
 
     fn contents(&self) -> Option<Box<dyn crate::Contents>> {
@@ -196,15 +196,15 @@ impl Replication for Mariadb {
     }
 
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError> {
-        my_clients::close_remote(EngineKind::Mariadb, &self.control, deadline).await
+        clients::close_remote(EngineKind::Mariadb, &self.control, deadline).await
     }
 
     async fn writers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError> {
-        my_blockers::writers(EngineKind::Mariadb, &self.watch, deadline).await
+        blockers::writers(EngineKind::Mariadb, &self.watch, deadline).await
     }
 
     async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
-        my_blockers::of_replay(EngineKind::Mariadb, &self.watch, deadline).await
+        blockers::of_replay(EngineKind::Mariadb, &self.watch, deadline).await
     }
 }
 
@@ -263,19 +263,19 @@ impl Backup for Mariadb {
         &self.parts
     }
 
-    fn alone(&self) -> Option<&dyn crate::Alone> {
+    fn alone(&self) -> Option<&dyn crate::TemporaryOps> {
         Some(self)
     }
 
     /// A newer server opens the data as they are.
-    fn successor(&self) -> Option<&dyn crate::Successor> {
+    fn successor(&self) -> Option<&dyn crate::MajorUpgrade> {
         None
     }
 
     async fn keep_log(&self, stored: Option<&crate::Stored>, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("keep the binary logs for the backups", deadline);
         // A connection of its own: the probe of the server's health must not wait behind this.
-        my_kept_log::keep(&mut self.logged.connect(&call).await?, &call, &self.config, &self.logs, stored).await
+        log_retention::keep(&mut self.logged.connect(&call).await?, &call, &self.config, &self.logs, stored).await
     }
 }
 
@@ -289,8 +289,8 @@ impl Import for Mariadb {
         self.give_data_back(host).await
     }
 
-    fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::Outside>> {
-        Some(Box::new(outside::Server::new(&self.config, place)))
+    fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::ExternalServer>> {
+        Some(Box::new(external::Server::new(&self.config, place)))
     }
 
     /// Migration goes by binlog.
@@ -308,19 +308,19 @@ impl Accounts for Mariadb {
         self
     }
 
-    fn people(&self) -> &dyn crate::People {
+    fn people(&self) -> &dyn crate::UserAccounts {
         self
     }
 }
 
 #[async_trait]
 impl Tls for Mariadb {
-    fn wire(&self) -> &Wire {
+    fn wire(&self) -> &ReplicationTls {
         &self.config.wire
     }
 
     async fn shown(&self, _host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError> {
-        wire::look(EngineKind::Mariadb, self.config.port, deadline).await
+        crate::replication_tls::look(EngineKind::Mariadb, self.config.port, deadline).await
     }
 
     async fn renew_certificate(&self, host: &dyn Host, new: Certificate, deadline: Duration) -> Result<(), EngineError> {
@@ -336,7 +336,7 @@ impl Tls for Mariadb {
 
     async fn demand_tls(&self, _host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("change how members are let in", deadline);
-        Ok(my_tls::demand(&mut *self.control(&call).await?, &call, demand).await?)
+        Ok(tls::demand(&mut *self.control(&call).await?, &call, demand).await?)
     }
 }
 

@@ -11,7 +11,7 @@
 
 use super::write::end;
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, Session, Target};
+use crate::mysql_family::session::{Call, Session, Target};
 
 /// READ ONLY ADMIN and SUPER, which had that right once.
 const MAY: &str = "SELECT 1 FROM mysql.global_priv WHERE CAST(JSON_VALUE(Priv, '$.access') AS UNSIGNED) & (8589934592 | 32768) <> 0 \

@@ -6,7 +6,7 @@ use regent_supervisor::protocol::{Mend, Start};
 use regent_supervisor::relay::RELAY_LOG;
 
 use crate::config::{Config, foreign_files};
-use crate::{renewal, wire};
+use crate::{password_recovery, replication_tls};
 
 /// `init_connect` while clients are kept out. The server ends every new session in which it fails. It does not run for
 /// accounts with CONNECTION ADMIN (the agent's), and lets the members' replication accounts in.
@@ -82,7 +82,7 @@ pub(super) fn start(config: &Config) -> Start {
     ];
     args.extend(character_set(config));
     // The user's win over the defaults above; what follows is owned, and wins where a name slipped through.
-    args.extend(wire::mariadb_arguments(config));
+    args.extend(replication_tls::mariadb_arguments(config));
     let users = config.server_settings.iter();
     let users = users.filter(|(name, value)| !is_scheduler(name) && counts(EngineKind::Mariadb, name, value));
     args.extend(users.map(|(name, value)| format!("--{name}={value}")));
@@ -107,7 +107,7 @@ pub(super) fn start(config: &Config) -> Start {
         remove: ["sock", "sock.lock", "pid"]
             .iter()
             .map(|end| config.run_dir.join(format!("mariadb.{end}")))
-            .chain([renewal::FILE.into()])
+            .chain([password_recovery::FILE.into()])
             .collect(),
         mend: Some(Mend::RelayLogs),
         ..Start::default()

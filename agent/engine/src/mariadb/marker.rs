@@ -7,7 +7,7 @@ use regent_core::Position;
 
 use super::{Mariadb, sync};
 use crate::error::{EngineError, Fault};
-use crate::my_session::Call;
+use crate::mysql_family::session::Call;
 
 /// A marker that no replica acknowledges ends with its server or when the rule is released; its session is given up after this.
 const MARKER_WAIT: Duration = Duration::from_secs(24 * 3600);

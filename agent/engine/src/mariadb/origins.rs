@@ -8,7 +8,7 @@ use regent_core::{EngineKind, MemberId};
 use super::Mariadb;
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, Target};
+use crate::mysql_family::session::{Call, Target};
 
 const SETTING: &str = "proxy_protocol_networks";
 const LOOK: &str = "SELECT SUBSTRING_INDEX(USER(), '@', -1) AS me, @@GLOBAL.proxy_protocol_networks AS networks";

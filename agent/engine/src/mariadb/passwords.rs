@@ -9,7 +9,7 @@ use super::Mariadb;
 use super::accounts::{ADMIN, hash};
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, Target};
+use crate::mysql_family::session::{Call, Target};
 use crate::passwords::{self, Passwords};
 
 #[async_trait]

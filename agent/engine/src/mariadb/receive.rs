@@ -16,10 +16,10 @@ use super::state::{Channel, Snapshot, numbers, reached};
 use super::write::end_clients;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::my_session::{APPLY, Call, Session, literal, seconds};
-use crate::my_tls;
+use crate::mysql_family::session::{APPLY, Call, Session, literal, seconds};
+use crate::mysql_family::tls;
+use crate::replication_tls::Trust;
 use crate::types::{Held, Upstream};
-use crate::wire::{self, Trust};
 
 /// Kept back of a call's time for the statement that is under way.
 const RESERVE: Duration = Duration::from_millis(20);
@@ -164,7 +164,7 @@ pub(super) async fn follow(sql: &mut Session, call: &Call, config: &Config, upst
         let why = "a server of the other site has a certificate without its address, and cannot be verified: `regentctl list` there names it";
         return Err(call.error(Fault::Refused, why));
     }
-    let upstream = &my_tls::near(config, EngineKind::Mariadb, upstream, call)?;
+    let upstream = &tls::near(config, EngineKind::Mariadb, upstream, call)?;
     let now = Snapshot::read(sql, call).await?;
     if !now.read_only {
         return Err(call.error(Fault::Refused, "the server is writable: fence it first"));
@@ -218,7 +218,7 @@ fn is_same_source(channel: &Channel, config: &Config, upstream: &Upstream) -> bo
 /// work. To verify, the receiver wants the address in the certificate as well; on its way through the agent it verifies that one.
 fn tls(config: &Config, upstream: &Upstream) -> (bool, String, bool) {
     let trust = config.wire.trust(upstream.member);
-    let by = |member| (true, wire::anchors_path(&config.data_dir, member).display().to_string(), true);
+    let by = |member| (true, crate::replication_tls::anchors_path(&config.data_dir, member).display().to_string(), true);
     match trust {
         trust if trust.is_carried() => by(config.member),
         Trust { named: true, .. } => by(upstream.member),

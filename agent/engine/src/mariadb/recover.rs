@@ -7,7 +7,7 @@ use super::state::Snapshot;
 use super::{Mariadb, copy, relay, upgrade};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::my_session::{Call, Session};
+use crate::mysql_family::session::{Call, Session};
 
 /// Pause between two attempts to apply what was received.
 const RECOVER_AGAIN: Duration = Duration::from_millis(100);

@@ -19,7 +19,7 @@ use super::emptied;
 use super::launch::PARALLEL;
 use super::state::{Applied, Snapshot, numbers, reached};
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, Row, Session, literal};
+use crate::mysql_family::session::{Call, Row, Session, literal};
 
 /// Longest statement here that waits for nothing but the server itself.
 pub(super) const STATEMENT: Duration = Duration::from_secs(10);
@@ -143,7 +143,12 @@ impl Backlog {
     }
 
     /// Whether there was any event: a log begins with one of its own.
-    async fn read_file(&mut self, sql: &mut Session, call: &Call, file: &str) -> Result<bool, crate::my_session::SqlError> {
+    async fn read_file(
+        &mut self,
+        sql: &mut Session,
+        call: &Call,
+        file: &str,
+    ) -> Result<bool, crate::mysql_family::session::SqlError> {
         let mut offset = None;
         loop {
             let page = match &offset {

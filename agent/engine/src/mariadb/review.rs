@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::{Mariadb, upgrade};
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, Session};
+use crate::mysql_family::session::{Call, Session};
 
 /// Tables whose rows a crash may leave otherwise than the replicas have them. `MEMORY` promises nothing at all.
 const TABLES: &str = "\

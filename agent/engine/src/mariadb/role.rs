@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Mariadb, hold, launch, write};
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, Session};
+use crate::mysql_family::session::{Call, Session};
 use crate::types::{Demoted, SyncRule};
 
 /// For what comes after a promotion, off the critical path.

@@ -6,7 +6,7 @@ use regent_core::Position;
 use regent_core::position::{MariadbGtids, PositionError};
 
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, PARTED, Row, Session, SqlError};
+use crate::mysql_family::session::{Call, PARTED, Row, Session, SqlError};
 
 /// All of it, in one batch; the results are told apart by their columns.
 const READ: &str = "SELECT @@GLOBAL.read_only AS read_only, @@GLOBAL.gtid_binlog_state AS binlog_state, \
@@ -221,7 +221,7 @@ impl Channel {
             heartbeats: row.number("Slave_received_heartbeats").unwrap_or(0),
             behind_seconds: row.number("Seconds_Behind_Master"),
             delay_seconds: row.number("SQL_Delay").unwrap_or(0),
-            unapplied_bytes: crate::my_relay::unapplied_bytes(row, "Master"),
+            unapplied_bytes: crate::mysql_family::relay::unapplied_bytes(row, "Master"),
         }
     }
 

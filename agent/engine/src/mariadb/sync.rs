@@ -9,7 +9,7 @@ use super::state::Snapshot;
 use super::write::waits;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, STRANGER, Session, literal};
+use crate::mysql_family::session::{Call, STRANGER, Session, literal};
 use crate::types::{Attached, SyncRule};
 
 /// How often a dump thread that must end is looked for.
@@ -42,7 +42,7 @@ async fn dump_threads(sql: &mut Session, call: &Call) -> Result<Vec<DumpThread>,
 /// All sessions of a member's accounts, whatever they do.
 async fn sessions_of(sql: &mut Session, call: &Call, member: MemberId) -> Result<Vec<u64>, EngineError> {
     let rows = sql.rows(call, "SELECT id, user FROM information_schema.processlist").await?;
-    let its = |row: &&crate::my_session::Row| member_of(row.text("user")).is_some_and(|(of, _)| of == member);
+    let its = |row: &&crate::mysql_family::session::Row| member_of(row.text("user")).is_some_and(|(of, _)| of == member);
     Ok(rows.iter().filter(its).filter_map(|row| row.number("id")).collect())
 }
 

@@ -1,9 +1,9 @@
 //! Accounts that `read_only` does not keep from writing.
 
-use super::outside::OPEN;
+use super::external::OPEN;
 use crate::error::EngineError;
 use crate::examine::some;
-use crate::my_session::{Call, Row, Session, literal};
+use crate::mysql_family::session::{Call, Row, Session, literal};
 
 /// SUPER and READ_ONLY ADMIN, as the server's own table has them. Which of them passes `read_only` differs between versions.
 const PASSES: u64 = (1 << 15) | (1 << 33);

@@ -7,11 +7,11 @@ use regent_supervisor::protocol::{FileContent, Job, Tool};
 
 use super::copy::{run, tool};
 use super::relay::STATEMENT;
+use crate::bootstrap::option_file;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::first_start::option_file;
 use crate::host::Host;
-use crate::my_session::{Call, Row, Session, SqlError, literal};
+use crate::mysql_family::session::{Call, Row, Session, SqlError, literal};
 
 const DOING: &str = "upgrade the system tables";
 const MAY_FAIL: &str = "procedures, events or accounts may fail";

@@ -10,8 +10,8 @@ use super::launch::CLOSED;
 use super::receive::drain;
 use super::state::Snapshot;
 use crate::error::{EngineError, Fault};
-use crate::my_clients;
-use crate::my_session::{Call, Row, Session, SqlError, Target, literal};
+use crate::mysql_family::clients;
+use crate::mysql_family::session::{Call, Row, Session, SqlError, Target, literal};
 use crate::types::{Demoted, SyncRule};
 
 /// Kept back from the deadline for the statements after the one that may block.
@@ -115,7 +115,7 @@ pub(super) async fn demote(
     };
     // Nothing refuses the demotion from here on.
     set_door(sql, call, false).await?;
-    my_clients::close_after_reply(EngineKind::Mariadb, sql, call).await?;
+    clients::close_after_reply(EngineKind::Mariadb, sql, call).await?;
     let now = Snapshot::read(sql, call).await?;
     if !now.read_only {
         return Err(call.error(Fault::Server, "read_only was switched off by somebody else"));
@@ -153,7 +153,7 @@ async fn end_xa_clients(sql: &mut Session, call: &Call) -> Result<(), EngineErro
         return Ok(());
     }
     let sessions = sessions_of_clients(sql, call).await?;
-    my_clients::close_after_reply(EngineKind::Mariadb, sql, call).await?;
+    clients::close_after_reply(EngineKind::Mariadb, sql, call).await?;
     end(sql, call, "CONNECTION", &sessions).await?;
     let ids: Vec<&str> = sessions.iter().map(|row| row.text("id")).chain(["0"]).collect();
     while sql.row(call, &format!("SELECT id {CLIENTS} AND id IN ({})", ids.join(", "))).await?.is_some() {

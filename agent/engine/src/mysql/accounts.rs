@@ -14,9 +14,9 @@ use regent_core::{MemberId, server_settings};
 
 use super::hash;
 use crate::config::{Config, Secret, replication_account};
-use crate::my_session::{identifier, literal};
-use crate::people;
-use crate::renewal::Dialect;
+use crate::mysql_family::session::{identifier, literal};
+use crate::password_recovery::Dialect;
+use crate::user_accounts;
 
 /// The account that copies are taken by.
 pub(super) const CLONE_ACCOUNT: &str = "regent_clone";
@@ -50,8 +50,8 @@ pub(super) fn first_start(config: &Config, members: &[MemberId], owner: &Secret)
         // In a grant an underscore in a database's name is a wildcard.
         let database = application.database.replace('\\', "\\\\").replace('_', "\\_").replace('%', "\\%");
         let grant = |rights: &str, user: &str| format!("GRANT {rights} ON {}.* TO {}@'%'", identifier(&database), literal(user));
-        lines.push(grant(application.owner.as_ref().map_or("ALL", |_| people::WRITES), &application.user));
-        for (user, password, rights) in people::beside(application, owner) {
+        lines.push(grant(application.owner.as_ref().map_or("ALL", |_| user_accounts::WRITES), &application.user));
+        for (user, password, rights) in user_accounts::beside(application, owner) {
             lines.extend([create(user, "%", &password), grant(rights, user)]);
         }
     }

@@ -17,7 +17,7 @@ use super::primary::end_torn_group;
 use super::replica::{ATTACH, RESERVE, replica_flag, see_attached};
 use super::state::State;
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, Session, literal};
+use crate::mysql_family::session::{Call, Session, literal};
 use crate::types::Upstream;
 
 const LOOK_AGAIN: Duration = Duration::from_millis(5);

@@ -8,8 +8,8 @@ use regent_supervisor::protocol::FileContent;
 use super::Mysql;
 use crate::error::EngineError;
 use crate::host::Host;
-use crate::my_session::Call;
-use crate::wire;
+use crate::mysql_family::session::Call;
+use crate::replication_tls;
 
 const FILE: &str = "server-cert.pem";
 /// The server does not write this statement to the binlog.
@@ -28,11 +28,11 @@ impl Mysql {
         }
         // The file may hold a user's certificate that the server has not read yet. It must not be overwritten.
         session.run(call, RELOAD).await?;
-        let loaded = wire::look(EngineKind::Mysql, self.config.port, HANDSHAKE).await?.pin();
+        let loaded = replication_tls::look(EngineKind::Mysql, self.config.port, HANDSHAKE).await?.pin();
         if loaded.is_empty() || !chain.starts_with(&loaded) {
             return Ok(());
         }
-        wire::write(host, vec![FileContent { path: FILE.into(), text: chain }]).await?;
+        replication_tls::write(host, vec![FileContent { path: FILE.into(), text: chain }]).await?;
         Ok(session.run(call, RELOAD).await?)
     }
 }

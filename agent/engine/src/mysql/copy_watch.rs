@@ -7,8 +7,8 @@ use tokio::time::Instant;
 use super::{Mysql, accounts};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::my_dump::share;
-use crate::my_session::{Call, Target};
+use crate::mysql_family::dump::share;
+use crate::mysql_family::session::{Call, Target};
 use crate::types::Donor;
 
 const DOING: &str = "make a copy";

@@ -19,12 +19,12 @@ use super::log_place::LogPlace;
 use super::reclone::{COPY, REMOVE, SMALL, beside, copier_ended};
 use super::{Mysql, accounts, gate};
 use crate::error::{EngineError, Fault};
+use crate::external::Place;
 use crate::host::Host;
-use crate::my_copy::Source;
-use crate::my_dump::{self, ASKS, DOING};
-use crate::my_homes;
-use crate::my_session::{Call, Target, literal};
-use crate::outside::Place;
+use crate::mysql_family::copy::Source;
+use crate::mysql_family::dump::{ASKS, DOING};
+use crate::mysql_family::session::{Call, Target, literal};
+use crate::mysql_family::{dump, external_files};
 
 const KIND: EngineKind = EngineKind::Mysql;
 
@@ -48,31 +48,31 @@ impl Mysql {
     ) -> Result<(), EngineError> {
         let call = Call::new(DOING, ASKS);
         let mut session = source.connect(&call).await?;
-        let bytes = my_dump::size(&mut session, &call, KIND).await?;
-        let what = my_dump::system_tables(&mut session).await?;
+        let bytes = dump::size(&mut session, &call, KIND).await?;
+        let what = dump::system_tables(&mut session).await?;
         // They come first, because the server refuses `CREATE USER` once it has the grant tables of an older series.
-        let stand_ins = my_dump::stand_ins(&mut session, LEFT_OUT).await?.into_iter().flat_map(|stand_in| stand_in.create);
+        let stand_ins = dump::stand_ins(&mut session, LEFT_OUT).await?.into_iter().flat_map(|stand_in| stand_in.create);
         let first_accounts = accounts::scratch(&self.config) + &accounts::file(&stand_ins.collect::<Vec<_>>());
         drop(session);
-        if my_dump::is_there(host, bytes).await? {
+        if dump::is_there(host, bytes).await? {
             return Ok(());
         }
-        my_homes::look(host, &self.config, DOING).await?;
+        external_files::look(host, &self.config, DOING).await?;
         host.ask(Ask::Run(Job::RemoveNew), REMOVE).await?;
         let new = beside(&self.config.data_dir, ".new");
         host.progress(0.0, "making an empty database for the dump");
         self.initialise_directory(host, DOING, &new, first_accounts).await?;
         let fill = Box::pin(async {
-            let mut sink = my_dump::connect_when_ready(&self.admin_port).await?;
+            let mut sink = dump::connect_when_ready(&self.admin_port).await?;
             let mut source = Source::connect(source).await?;
             let (executed, reached) = gate::snapshot(host, &mut source, wanted.by_position).await?;
             sink.run(&format!("SET GLOBAL gtid_purged = {}", literal(&executed))).await?;
-            my_dump::copy_server(&mut source, &mut sink, LEFT_OUT).await?;
+            dump::copy_server(&mut source, &mut sink, LEFT_OUT).await?;
             sink.run("SHUTDOWN").await.map(|()| reached)
         });
-        let reached = my_dump::run(host, self.dump_job(place, what, &new), (&self.admin_port, KIND, bytes), fill).await?;
+        let reached = dump::run(host, self.dump_job(place, what, &new), (&self.admin_port, KIND, bytes), fill).await?;
         self.renew_system_tables(host, &new, wanted, reached).await?;
-        my_homes::place(host, &self.config, DOING).await?;
+        external_files::place(host, &self.config, DOING).await?;
         host.progress(1.0, "the copy is complete");
         Ok(())
     }

@@ -7,8 +7,8 @@ use regent_supervisor::protocol::{FileContent, Job, Tool};
 
 use super::reclone::COPY;
 use super::{AGENT, Mysql, settings};
-use crate::my_dump::{READY, login_file};
-use crate::outside::Place;
+use crate::external::Place;
+use crate::mysql_family::dump::{READY, login_file};
 
 pub(super) const LEFT_OUT: &str = "('mysql','information_schema','performance_schema','sys')";
 
@@ -88,6 +88,6 @@ mod tests {
         let server = &args[4 + count..];
         assert!(server.contains(&"--datadir=/data.new".to_owned()) && server.contains(&"--lower-case-table-names=1".to_owned()));
         assert!(!server.iter().any(|arg| arg.contains("/fast")), "{server:?}");
-        assert!(secrets[0].text.contains("password=\"a\\\"b\\\\c#d\"\n") && secrets[2].text == crate::my_dump::READY);
+        assert!(secrets[0].text.contains("password=\"a\\\"b\\\\c#d\"\n") && secrets[2].text == crate::mysql_family::dump::READY);
     }
 }

@@ -14,9 +14,9 @@ use super::log_place::LogPlace;
 use super::stillness::{self, UNLOCK};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::my_copy::Source;
-use crate::my_dump::DOING;
-use crate::my_session::{Call, Session};
+use crate::mysql_family::copy::Source;
+use crate::mysql_family::dump::DOING;
+use crate::mysql_family::session::{Call, Session};
 
 /// Questions.
 const ASKS: Duration = Duration::from_secs(30);

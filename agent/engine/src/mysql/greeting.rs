@@ -8,7 +8,7 @@ use regent_core::server_settings::{only_sets, plain_name};
 use super::{Mysql, xa};
 use crate::config::Config;
 use crate::error::EngineError;
-use crate::my_session::{Call, literal};
+use crate::mysql_family::session::{Call, literal};
 
 /// The user's own, by the settings, where replicas can run it.
 pub(super) fn wanted(config: &Config) -> &str {

@@ -6,8 +6,8 @@ use super::Mysql;
 use super::state::State;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::my_session::Call;
-use crate::wire::anchors_path;
+use crate::mysql_family::session::Call;
+use crate::replication_tls::anchors_path;
 
 /// Whether a member of this cluster is received from, by the file that verifies it. Elsewhere anybody could listen by then, and get the
 /// password: another site is far away, and the port of the agent that verifies in the receiver's place goes with that one.

@@ -11,8 +11,8 @@ use regent_core::EngineKind;
 use regent_core::position::GtidSet;
 
 use crate::error::{EngineError, Fault};
-use crate::my_dump::log_status;
-use crate::my_session::{Call, Session, literal};
+use crate::mysql_family::dump::log_status;
+use crate::mysql_family::session::{Call, Session, literal};
 
 /// Of the offset: 64 GiB a file.
 const OFFSET_BITS: u32 = 36;

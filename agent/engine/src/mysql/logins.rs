@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 
 use crate::config::{Config, Secret};
 use crate::error::Fault;
-use crate::my_session::{Call, Target};
+use crate::mysql_family::session::{Call, Target};
 
 const LIMIT: Duration = Duration::from_secs(5);
 

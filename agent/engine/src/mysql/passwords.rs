@@ -8,7 +8,7 @@ use super::accounts::own_login;
 use super::{AGENT, Mysql};
 use crate::config::{Secret, replication_account};
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, Target, literal};
+use crate::mysql_family::session::{Call, Target, literal};
 use crate::passwords::{self, Passwords};
 
 /// The agent's, the members', and the one that copies are taken by.

@@ -8,7 +8,7 @@ use regent_core::Position;
 use super::state::{State, gtids};
 use super::{Mysql, accounts, by_position, xa};
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, Lease, Session, SqlError, literal, seconds};
+use crate::mysql_family::session::{Call, Lease, Session, SqlError, literal, seconds};
 use crate::types::{Demoted, SyncRule};
 
 /// How long a fence waits for the control connection before it opens one of its own.

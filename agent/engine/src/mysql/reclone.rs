@@ -22,10 +22,11 @@ use super::{Mysql, accounts, settings};
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::my_session::{Call, Session, SqlError, literal};
+use crate::mysql_family::external_files;
+use crate::mysql_family::session::{Call, Session, SqlError, literal};
 use crate::traits::*;
 use crate::types::Donor;
-use crate::{first_start, my_homes, people};
+use crate::{bootstrap, user_accounts};
 
 const DOING: &str = "make a copy";
 
@@ -62,19 +63,19 @@ impl Mysql {
     /// See [`crate::traits::Lifecycle::initialise`].
     pub(super) async fn initialise_data(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
         let doing = "initialise";
-        first_start::begin(host).await?;
-        let owner = people::owners_password(&self.config);
+        bootstrap::begin(host).await?;
+        let owner = user_accounts::owners_password(&self.config);
         let accounts = accounts::first_start(&self.config, members, &owner);
         self.initialise_directory(host, doing, &self.config.data_dir.clone(), accounts).await?;
-        my_homes::place(host, &self.config, doing).await?;
-        let found = first_start::find(host, &self.config).await?;
+        external_files::place(host, &self.config, doing).await?;
+        let found = bootstrap::find(host, &self.config).await?;
         if found.is_work() {
-            first_start::run_scripts(host, &found, self.scripts(&owner)).await?;
+            bootstrap::run_scripts(host, &found, self.scripts(&owner)).await?;
         }
-        first_start::end(host).await
+        bootstrap::end(host).await
     }
 
-    fn scripts(&self, owner: &Secret) -> first_start::Scripts {
+    fn scripts(&self, owner: &Secret) -> bootstrap::Scripts {
         let alone = [
             "default-time-zone=SYSTEM",
             "skip-networking=ON",
@@ -83,7 +84,7 @@ impl Mysql {
             "read-only=OFF",
             "offline-mode=OFF",
         ];
-        first_start::family_scripts(&self.config, "mysql", &self.run_file("mysql.sock"), self.start(), &alone, owner)
+        bootstrap::family_scripts(&self.config, "mysql", &self.run_file("mysql.sock"), self.start(), &alone, owner)
     }
 
     pub(super) async fn initialise_directory(
@@ -122,15 +123,15 @@ impl Mysql {
             let detail = format!("the copy takes {} MiB and {} MiB are free", bytes >> 20, free >> 20);
             return Err(EngineError::new(DOING, Fault::DiskFull, detail));
         }
-        my_homes::look(host, &self.config, DOING).await?;
+        external_files::look(host, &self.config, DOING).await?;
         host.ask(Ask::Run(Job::RemoveNew), REMOVE).await?;
         self.copy_beside(host, donor, empty).await?;
-        my_homes::place(host, &self.config, DOING).await
+        external_files::place(host, &self.config, DOING).await
     }
 
     async fn copy_beside(&self, host: &dyn Host, donor: &Donor, empty: bool) -> Result<(), EngineError> {
         // With files elsewhere the own server is left as it is: until the swap it must be able to go back to them.
-        if !empty && my_homes::homes(&self.config).is_empty() {
+        if !empty && external_files::homes(&self.config).is_empty() {
             host.progress(0.0, "starting the own server as copier");
             match self.copy_with(host, donor, &self.config.data_dir.clone(), OWN_COPIER_START).await {
                 // A server that never came up: its directory is broken, or its accounts are not ours.

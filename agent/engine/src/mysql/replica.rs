@@ -15,9 +15,9 @@ use super::state::{Channel, State, gtids};
 use super::{Mysql, by_position, log_place};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
-use crate::my_session::{APPLY, Call, Session, Target, literal, seconds};
+use crate::mysql_family::session::{APPLY, Call, Session, Target, literal, seconds};
+use crate::mysql_family::tls;
 use crate::types::{Held, Upstream};
-use crate::{my_tls, wire};
 
 /// Left for stopping and reading, after waiting for a position.
 pub(super) const RESERVE: Duration = Duration::from_millis(300);
@@ -82,7 +82,7 @@ impl Mysql {
             session.run(call, &format!("SET GLOBAL sync_relay_log = {}", upstream.sync_relay_log())).await?;
         }
         // The primary itself is where it was.
-        let near = &my_tls::near(&self.config, EngineKind::Mysql, upstream, call)?;
+        let near = &tls::near(&self.config, EngineKind::Mysql, upstream, call)?;
         if self.follows_by_position(&mut state, upstream, near, &mut session, call).await? {
             return Ok(());
         }
@@ -172,7 +172,7 @@ impl Mysql {
     fn source_ca(&self, upstream: &Upstream) -> String {
         let trust = self.config.wire.trust(upstream.member);
         let member = if trust.is_carried() { self.config.member } else { upstream.member };
-        let path = wire::anchors_path(&self.config.data_dir, member);
+        let path = crate::replication_tls::anchors_path(&self.config.data_dir, member);
         if trust.verified || trust.is_carried() { path.display().to_string() } else { String::new() }
     }
 

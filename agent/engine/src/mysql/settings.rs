@@ -11,7 +11,7 @@ use regent_core::server_settings::{counts, plain_name};
 use regent_core::settings::Acknowledge;
 
 use crate::config::Config;
-use crate::my_homes;
+use crate::mysql_family::external_files;
 
 /// A server without the tables of time zones does not start with one by name.
 const NO_ZONES: &str = "--default-time-zone=SYSTEM";
@@ -91,7 +91,9 @@ pub(super) fn copier_arguments(config: &Config, data: &str) -> Vec<String> {
 
 /// The user's settings for a server whose files all lie in its data directory ([`my_homes`]).
 fn users_of_one_directory(config: &Config) -> impl Iterator<Item = String> {
-    users(config).filter(|(name, _)| !my_homes::leads_elsewhere(EngineKind::Mysql, name)).map(|(name, value)| given(name, value))
+    users(config)
+        .filter(|(name, _)| !external_files::leads_elsewhere(EngineKind::Mysql, name))
+        .map(|(name, value)| given(name, value))
 }
 
 fn option(name: &str, value: &str) -> String {

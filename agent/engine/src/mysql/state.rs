@@ -6,7 +6,7 @@ use regent_core::position::GtidSet;
 use super::by_position;
 use super::log_place::{self, LogPlace};
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, PARTED, Row, Session};
+use crate::mysql_family::session::{Call, PARTED, Row, Session};
 use crate::types::{ReceiverStatus, Status};
 
 /// A server at one instant.

@@ -4,8 +4,8 @@
 //! position that has moved ([`super::gate`]).
 
 use crate::error::{EngineError, Fault};
-use crate::my_dump::STAY_BEHIND;
-use crate::my_session::{Call, Row, Session, SqlError, identifier};
+use crate::mysql_family::dump::STAY_BEHIND;
+use crate::mysql_family::session::{Call, Row, Session, SqlError, identifier};
 
 /// A statement of over 100 ms, which may run for hours: tables that it reads could not be closed, and whoever wants them next would wait
 /// for it. Who sleeps or waits by name reads none. `Connect` is an event's.

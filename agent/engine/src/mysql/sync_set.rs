@@ -10,7 +10,7 @@ use super::state::gtids;
 use super::{Mysql, accounts};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, Row, STRANGER, Session, literal};
+use crate::mysql_family::session::{Call, Row, STRANGER, Session, literal};
 use crate::types::{Attached, SyncRule};
 
 /// A replica tells by a variable of its session that it acknowledges.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::error::EngineError;
 use crate::examine::some;
-use crate::my_session::{Call, Row, Session};
+use crate::mysql_family::session::{Call, Row, Session};
 
 /// Accounts with a right that passes it, their own or a role's; those in whose name people's routines and events run; who is there.
 const WHO: &str = "WITH RECURSIVE may (User, Host) AS (SELECT User, Host FROM mysql.user WHERE Super_priv = 'Y' \

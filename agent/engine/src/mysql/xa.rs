@@ -11,8 +11,8 @@ use regent_core::EngineKind;
 use super::greeting;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::my_clients;
-use crate::my_session::{Call, Session, literal};
+use crate::mysql_family::clients;
+use crate::mysql_family::session::{Call, Session, literal};
 
 /// `init_connect` while clients are kept out: the server ends every new session in which it fails. (`offline_mode` would end the
 /// streams of replicas, too.) The server's state tells it by its first words.
@@ -24,7 +24,7 @@ const LOOK: Duration = Duration::from_millis(2);
 /// Kept back of a call's time to open writes again.
 const RESERVE: Duration = Duration::from_millis(500);
 
-/// Unlike [`my_clients::IS_CLIENT`], this includes killed sessions: they can decide an XA transaction until they have ended.
+/// Unlike [`clients::IS_CLIENT`], this includes killed sessions: they can decide an XA transaction until they have ended.
 const CLIENTS: &str = "SELECT ID AS id FROM performance_schema.processlist \
      WHERE USER NOT IN ('system user', 'event_scheduler', 'regent', 'regent_clone') AND USER NOT LIKE 'regent\\_m%' AND COMMAND <> 'Daemon'";
 
@@ -45,7 +45,7 @@ pub(super) async fn end_clients(session: &mut Session, call: &Call, config: &Con
     let close =
         format!("SET GLOBAL init_connect = {}; SELECT MAX(ID) AS newest FROM performance_schema.processlist", literal(CLOSED));
     let newest = session.row(call, &close).await?.and_then(|row| row.number("newest")).unwrap_or(u64::MAX);
-    my_clients::close_after_reply(EngineKind::Mysql, session, call).await?;
+    clients::close_after_reply(EngineKind::Mysql, session, call).await?;
     let rows = session.rows(call, "SHOW GLOBAL STATUS LIKE 'Com_xa_start'; XA RECOVER").await?;
     if rows.len() == 1 && rows[0].number("Value") == Some(0) {
         return Ok(());
@@ -61,7 +61,7 @@ pub(super) async fn end_clients(session: &mut Session, call: &Call, config: &Con
             let detail = format!("{} sessions of clients do not end, and may decide XA transactions", clients.len());
             return Err(call.error(Fault::Refused, detail));
         }
-        my_clients::kill(EngineKind::Mysql, session, call, clients.iter().filter_map(|row| row.number("id")).collect()).await?;
+        clients::kill(EngineKind::Mysql, session, call, clients.iter().filter_map(|row| row.number("id")).collect()).await?;
         tokio::time::sleep(LOOK).await;
     }
 }

@@ -11,7 +11,7 @@ use regent_supervisor::protocol::{Ask, Mend, Start};
 
 use super::directory::{ask, connect_when_up, stop_cleanly};
 use super::session::{Target, identifier, literal};
-use super::{Postgres, hba, rule, settings};
+use super::{Postgres, hba, settings, sync_rule};
 use crate::adoption::STATEMENTS;
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
@@ -131,9 +131,9 @@ impl Postgres {
             let password = literal(self.config.replication_password.reveal());
             let account = crate::config::replication_account(*member);
             all += &format!("CREATE ROLE {account} LOGIN REPLICATION IN ROLE {role} PASSWORD {password};");
-            all += &rule::ignore_triggers(&account);
+            all += &sync_rule::ignore_triggers(&account);
         }
-        all + &rule::ignore_triggers("regent")
+        all + &sync_rule::ignore_triggers("regent")
     }
 }
 

@@ -21,7 +21,7 @@ use crate::client_rules::ClientRules;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::wire;
+use crate::replication_tls;
 
 /// Right after a start: a promotion may wait.
 const SOON: Duration = Duration::from_secs(3);
@@ -223,5 +223,5 @@ impl Postgres {
 }
 
 async fn write(host: &dyn Host, files: Vec<FileContent>, call: Call) -> Result<(), EngineError> {
-    wire::write(host, files).await.map_err(|error| EngineError { doing: call.doing, ..error })
+    replication_tls::write(host, files).await.map_err(|error| EngineError { doing: call.doing, ..error })
 }

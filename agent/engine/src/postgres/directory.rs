@@ -10,10 +10,10 @@ use regent_supervisor::protocol::{Ask, Done, FileContent, Hello, Job, StopMode, 
 use super::copy_slot::{COPY_SLOT, drop_slots, why_it_ended};
 use super::copy_watch::{Reads, watch};
 use super::session::{Call, Lease, Target, identifier, literal};
-use super::{Postgres, settings, spaces, tls};
+use super::{Postgres, settings, tablespaces, tls};
+use crate::bootstrap;
 use crate::config::{Application, replication_account};
 use crate::error::{EngineError, Fault, last_lines};
-use crate::first_start;
 use crate::host::Host;
 use crate::types::Donor;
 
@@ -71,14 +71,14 @@ fn shared_with_others(application: &Application) -> String {
 impl Postgres {
     pub(super) async fn initialise_now(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
         self.look_at_programs(host, true).await?;
-        first_start::begin(host).await?;
+        bootstrap::begin(host).await?;
         self.initdb(host).await?;
         ask(host, Ask::Start(settings::first_primary(&self.config, self.major())), Duration::from_secs(30)).await?;
         let created = self.fill(host, members).await;
         let stopped = stop_cleanly(host, "initialise").await;
         created?;
         stopped?;
-        first_start::end(host).await
+        bootstrap::end(host).await
     }
 
     async fn initdb(&self, host: &dyn Host) -> Result<(), EngineError> {
@@ -107,20 +107,20 @@ impl Postgres {
         if let Err(error) = self.forget_guesses(host).await {
             tracing::warn!(%error, "postgresql.conf keeps the small max_wal_size of initdb: give it in server_settings");
         }
-        let found = first_start::find(host, &self.config).await?;
+        let found = bootstrap::find(host, &self.config).await?;
         if found.folder.is_none() {
             return Ok(());
         }
         // In the images the application's account is the superuser.
         self.make_superuser(host, true).await?;
-        first_start::run_scripts(host, &found, self.scripts()).await?;
+        bootstrap::run_scripts(host, &found, self.scripts()).await?;
         self.make_superuser(host, false).await
     }
 
     async fn forget_guesses(&self, host: &dyn Host) -> Result<(), EngineError> {
         let row =
             connect_when_up(host, self.control.target()).await?.row("SELECT pg_read_file('postgresql.conf') AS text").await?;
-        ask(host, Ask::Write { files: vec![settings::without_guesses(row.text("text"))] }, first_start::SYNCED).await.map(drop)
+        ask(host, Ask::Write { files: vec![settings::without_guesses(row.text("text"))] }, bootstrap::SYNCED).await.map(drop)
     }
 
     async fn make_superuser(&self, host: &dyn Host, yes: bool) -> Result<(), EngineError> {
@@ -132,7 +132,7 @@ impl Postgres {
     }
 
     /// For the scripts of the first start: sessions of `regent`, who alone is let in, in the role of the application's account.
-    fn scripts(&self) -> first_start::Scripts {
+    fn scripts(&self) -> bootstrap::Scripts {
         let secret = self.config.run_dir.join("init-scripts.pgpass");
         let application = self.config.application.as_ref();
         let database = self.config.first_database().unwrap_or("postgres");
@@ -152,7 +152,7 @@ impl Postgres {
             let role = role.replace('\\', "\\\\").replace(' ', "\\ ");
             env.push(("PGOPTIONS", format!("-c role={role}")));
         }
-        first_start::Scripts {
+        bootstrap::Scripts {
             engine: "postgres",
             start: None,
             env: env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
@@ -226,11 +226,11 @@ impl Postgres {
             let detail = format!("the copy needs about {} MiB, {} MiB are free", (bytes + WAL_ROOM) >> 20, free >> 20);
             return Err(EngineError::new(doing, Fault::DiskFull, detail));
         }
-        let dirs = spaces::places(&mut session, &self.config.data_dir).await?;
+        let dirs = tablespaces::places(&mut session, &self.config.data_dir).await?;
         drop(session);
         let mappings = match whom {
-            For::Private => spaces::into_copy(&dirs, &self.new_dir()),
-            For::Member { .. } => spaces::expect(host, &primary, dirs).await?,
+            For::Private => tablespaces::into_copy(&dirs, &self.new_dir()),
+            For::Member { .. } => tablespaces::expect(host, &primary, dirs).await?,
         };
         let copy = self.basebackup(host, donor, &account, (whom, mappings));
         if let Err(error) = watch(host, &primary, Reads::Copy(all), copy).await {
@@ -318,8 +318,8 @@ async fn free(host: &dyn Host, doing: &'static str) -> Result<u64, EngineError> 
 
 /// Ends a server that was started for a moment. It writes all that is in its memory first, and a kill would have all begin anew.
 pub(super) async fn stop_cleanly(host: &dyn Host, doing: &'static str) -> Result<(), EngineError> {
-    let kill_after_ms = u64::try_from(first_start::STOP.as_millis()).unwrap_or(u64::MAX);
-    match ask(host, Ask::Stop { how: StopMode::Fast, kill_after_ms }, first_start::STOP + Duration::from_secs(30)).await? {
+    let kill_after_ms = u64::try_from(bootstrap::STOP.as_millis()).unwrap_or(u64::MAX);
+    match ask(host, Ask::Stop { how: StopMode::Fast, kill_after_ms }, bootstrap::STOP + Duration::from_secs(30)).await? {
         Done::Stopped(Some(exit)) if exit.code == Some(0) => Ok(()),
         other => Err(EngineError::new(doing, Fault::Server, format!("the server did not stop cleanly: {other:?}"))),
     }

@@ -25,17 +25,15 @@ mod traits;
 use std::path::Path;
 use std::time::Duration;
 
+pub use compare::Compared;
+pub use examine::Survey;
 use regent_core::MemberId;
 
 use super::session::{Call, Lease, Row, Target};
 use super::{settings, tls};
 use crate::config::Config;
 use crate::error::EngineError;
-use crate::outside::Place;
-use crate::wire;
-
-pub use compare::Compared;
-pub use examine::Survey;
+use crate::external::Place;
 
 /// The old server's password, in the data directory.
 pub(super) const PASS_FILE: &str = "regent_move_in.pgpass";
@@ -100,7 +98,7 @@ impl Logical {
             value(&self.place.login),
             value(database),
             value(&data.join(PASS_FILE).display().to_string()),
-            tls::words(&self.config, 0, Some(MemberId::OUTSIDE), &wire::anchors_path(data, MemberId::OUTSIDE)),
+            tls::words(&self.config, 0, Some(MemberId::OUTSIDE), &crate::replication_tls::anchors_path(data, MemberId::OUTSIDE)),
         )
     }
 }

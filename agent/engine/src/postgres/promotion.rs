@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::receiver::{END_SLOT_SYNC, ask_to_mend};
 use super::session::{Call, Lease, literal};
-use super::{Postgres, hba, rule};
+use super::{Postgres, hba, sync_rule};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::types::SyncRule;
@@ -40,9 +40,9 @@ const PROBE: &str =
 
 impl Postgres {
     pub(super) async fn promote_now(&self, rule: &SyncRule, call: Call) -> Result<(), EngineError> {
-        rule::check(&call, rule)?;
+        sync_rule::check(&call, rule)?;
         let begun = Instant::now();
-        let names = rule::names(rule);
+        let names = sync_rule::names(rule);
         let mut session = self.control.lock(call).await?;
         self.prepare_rule(&mut session, &names).await?;
         leave_recovery(&mut session).await?;

@@ -18,12 +18,11 @@ use tokio::time::Instant;
 use super::copy_slot::drop_slots;
 use super::session::{Call, Lease, literal};
 use super::wal::{self, Progress};
-use super::{Postgres, reload, rule, settings, tls};
+use super::{Postgres, reload, settings, sync_rule, tls};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::types::{Held, SyncRule, Upstream};
-use crate::wire;
 
 /// Between two looks at the receiver.
 const LOOK: Duration = Duration::from_millis(1);
@@ -100,7 +99,7 @@ impl Postgres {
             others: upstream.members.iter().copied().filter(|member| *member != self.config.member).collect(),
         };
         let timeout = format!("{}ms", (upstream.heartbeat_ms.saturating_mul(4)).clamp(2000, 60_000));
-        let changed = rule::write(&mut session, &rule::names(&rule)).await?;
+        let changed = sync_rule::write(&mut session, &sync_rule::names(&rule)).await?;
         if changed {
             self.memory().forget_rule();
         }
@@ -204,7 +203,7 @@ impl Postgres {
         let account = replication_account(self.config.member);
         let name = self.application_name(acknowledges);
         let source = self.config.wire.source();
-        let anchors = wire::anchors_path(&self.config.data_dir, source.unwrap_or_default());
+        let anchors = crate::replication_tls::anchors_path(&self.config.data_dir, source.unwrap_or_default());
         let value = |text: &str| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"));
         format!(
             "host={} port={port} user={account} application_name={name} passfile={} dbname={} {} \

@@ -6,7 +6,7 @@ use super::session::{Lease, identifier, literal};
 use super::{Postgres, hba};
 use crate::config::Secret;
 use crate::error::EngineError;
-use crate::renewal::Renewal;
+use crate::password_recovery::Renewal;
 
 /// The first line that fits counts. The socket's directory is private to the member.
 const WITHOUT: &str = "local all regent trust\n";

@@ -19,9 +19,9 @@ use super::inquiry::Verdict;
 use super::pending::opened;
 use super::session::{Call, Lease, Target};
 use super::{Postgres, settings};
+use crate::bootstrap::SYNCED;
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
-use crate::first_start::SYNCED;
 use crate::host::Host;
 use crate::types::Donor;
 

@@ -1,4 +1,4 @@
-//! Slots of members' streams. Readers of changes wait by them ([`super::changes`]), and whoever copies people's slots needs one.
+//! Slots of members' streams. Readers of changes wait by them ([`super::cdc`]), and whoever copies people's slots needs one.
 //!
 //! ```text
 //!   a member is away   its slot keeps what a primary keeps anyway, then nothing
@@ -14,10 +14,10 @@ use regent_core::capture::waited_for;
 use regent_core::position::Lsn;
 use tokio::time::Instant;
 
-use super::changes::{KEPT, SURVIVE_SINCE};
+use super::cdc::{KEPT, SURVIVE_SINCE};
 use super::receiver::member_of;
 use super::session::{Call, Lease};
-use super::{Postgres, reload, rule, settings};
+use super::{Postgres, reload, settings, sync_rule};
 use crate::config::replication_account;
 use crate::error::EngineError;
 use crate::types::SyncRule;
@@ -225,10 +225,10 @@ impl Postgres {
         let sql = format!(
             "SELECT current_setting('{}') AS names, string_agg(rolname::text, ',') AS members FROM pg_roles \
              WHERE rolname ~ '^regent_m[0-9]+$' AND rolname <> '{own}'",
-            rule::NAMES
+            sync_rule::NAMES
         );
         let row = session.row(&sql).await?;
-        let required_acks = rule::parse(row.text("names")).and_then(|(acks, _)| u32::try_from(acks).ok()).unwrap_or(0);
+        let required_acks = sync_rule::parse(row.text("names")).and_then(|(acks, _)| u32::try_from(acks).ok()).unwrap_or(0);
         let others = row.text("members").split(',').filter_map(|name| member_of(name).map(|(member, _)| member)).collect();
         let rule = SyncRule { required_acks, others };
         self.memory().changes.note_rule(&rule);

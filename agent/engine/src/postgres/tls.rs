@@ -18,7 +18,8 @@ use super::{Postgres, settings};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::wire::{self, Certificate};
+use crate::replication_tls;
+use crate::replication_tls::Certificate;
 
 /// The name of no file. Without one the library looks into the home directory that its process was started with, and fails where that is
 /// another user's.
@@ -36,7 +37,7 @@ const SAID: &str = "SELECT \
 
 /// The lines of the file for a server that shows the member's own certificate.
 fn own_lines() -> String {
-    let [chain, key] = wire::POSTGRES_FILES;
+    let [chain, key] = replication_tls::POSTGRES_FILES;
     format!("ssl = on\nssl_cert_file = '{chain}'\nssl_key_file = '{key}'\n")
 }
 
@@ -78,7 +79,7 @@ impl Postgres {
         if !said.flag("included") {
             files.push(settings::main_text());
         }
-        wire::write(host, files).await?;
+        replication_tls::write(host, files).await?;
         self.reload(&mut session).await?;
         self.control.target().barrier(&call).await
     }
@@ -98,7 +99,7 @@ impl Postgres {
         if !door.is_known(&self.config) {
             return Err(call.error(Fault::Refused, "people's own rules for clients are not known yet"));
         }
-        wire::write(host, vec![door.rules(&self.config, demand)]).await?;
+        replication_tls::write(host, vec![door.rules(&self.config, demand)]).await?;
         let target = self.status.target().clone();
         let mut session = target.connect(call).await?;
         self.reload(&mut session).await?;

@@ -6,7 +6,9 @@ use async_trait::async_trait;
 use regent_core::MemberId;
 use regent_supervisor::protocol::Job;
 
-use crate::{Alone, Donor, EngineError, Heritage, Host, Outside, PartialRestore, Place, Stored, Successor, postgres};
+use crate::{
+    Donor, EngineError, ExternalServer, Heritage, Host, MajorUpgrade, PartialRestore, Place, Stored, TemporaryOps, postgres,
+};
 
 /// Copies a data directory between members.
 #[async_trait]
@@ -38,10 +40,10 @@ pub trait Backup: Send + Sync {
     fn partial_restore(&self) -> &dyn PartialRestore;
 
     /// What a private server of this engine can be asked besides; `None` where there are no bases of it yet.
-    fn alone(&self) -> Option<&dyn Alone>;
+    fn alone(&self) -> Option<&dyn TemporaryOps>;
 
     /// How data come to the next major version; `None` where a newer server takes them as they are.
-    fn successor(&self) -> Option<&dyn Successor>;
+    fn successor(&self) -> Option<&dyn MajorUpgrade>;
 
     /// Has the server keep the log that the backups lack, as long as it can afford that; without backups (`None`) only what its settings
     /// say. On primaries and replicas alike.
@@ -68,7 +70,7 @@ pub trait Import: Send + Sync {
     async fn give_back(&self, host: &dyn Host, old: &Heritage) -> Result<(), EngineError>;
 
     /// A server outside of the cluster, for which this one's stands by; `None` where that cannot be.
-    fn outside(&self, place: &Place) -> Option<Box<dyn Outside>>;
+    fn outside(&self, place: &Place) -> Option<Box<dyn ExternalServer>>;
 
     /// A server outside that the cluster with this id follows by logical replication; `None` where that cannot be.
     fn logical(&self, place: &Place, cluster_id: &str) -> Option<postgres::Logical>;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::{Certificate, EngineError, Host, Passwords, People, Renewal, Secret, Shown, Wire};
+use crate::{Certificate, EngineError, Host, Passwords, Renewal, ReplicationTls, Secret, Shown, UserAccounts};
 
 /// Changes the passwords of database accounts.
 pub trait Accounts: Send + Sync {
@@ -17,17 +17,17 @@ pub trait Accounts: Send + Sync {
     fn passwords(&self) -> &dyn Passwords;
 
     /// The same for people's accounts.
-    fn people(&self) -> &dyn People;
+    fn people(&self) -> &dyn UserAccounts;
 }
 
 /// Manages the certificate of the server, and TLS between members.
 #[async_trait]
 pub trait Tls: Send + Sync {
     /// Who this server is to those of other members, and they to it.
-    fn wire(&self) -> &Wire;
+    fn wire(&self) -> &ReplicationTls;
 
     /// Looks at the certificate that the server shows to whoever connects. Where people have said nothing of TLS, it shows the member's
-    /// own from then on ([`Wire::certify`]), as far as that goes without a restart (PostgreSQL).
+    /// own from then on ([`ReplicationTls::certify`]), as far as that goes without a restart (PostgreSQL).
     ///
     /// # Errors
     /// Nothing is known: ask again.

@@ -7,8 +7,8 @@ use regent_core::verify::{Key, Look, Piece, Seen, Table, Tables, Until};
 
 use super::{STATEMENT, micros};
 use crate::error::{EngineError, Fault};
-use crate::my_column::{Column, Columns, DIGEST_VERSION, compare};
-use crate::my_session::{Call, Kept, Row, Session, SqlError, Target, identifier, literal};
+use crate::mysql_family::column::{Column, Columns, DIGEST_VERSION, compare};
+use crate::mysql_family::session::{Call, Kept, Row, Session, SqlError, Target, identifier, literal};
 
 /// Of the server, or of Regent: each server has its own.
 const OWN: &str = "'information_schema', 'performance_schema', 'mysql', 'sys', 'regent'";

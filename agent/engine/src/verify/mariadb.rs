@@ -8,7 +8,7 @@ use regent_core::verify::{Look, Piece, Table, Tables};
 use super::family::Family;
 use super::{Contents, LOOK_AGAIN};
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, Row, Target, literal};
+use crate::mysql_family::session::{Call, Row, Target, literal};
 
 /// Reads a MariaDB server.
 pub(crate) struct Mariadb(Family);
@@ -75,7 +75,7 @@ impl Contents for Mariadb {
     }
 
     fn digest_version(&self) -> u8 {
-        crate::my_column::DIGEST_VERSION
+        crate::mysql_family::column::DIGEST_VERSION
     }
 
     fn disconnect(&self) {

@@ -9,7 +9,7 @@ use regent_core::verify::{Look, Piece, Table, Tables};
 use super::family::Family;
 use super::{Contents, LOOK_AGAIN};
 use crate::error::{EngineError, Fault};
-use crate::my_session::{Call, Target, literal};
+use crate::mysql_family::session::{Call, Target, literal};
 
 /// Reads a MySQL server.
 pub(crate) struct Mysql(Family);
@@ -71,7 +71,7 @@ impl Contents for Mysql {
     }
 
     fn digest_version(&self) -> u8 {
-        crate::my_column::DIGEST_VERSION
+        crate::mysql_family::column::DIGEST_VERSION
     }
 
     fn disconnect(&self) {

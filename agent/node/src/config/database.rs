@@ -17,7 +17,7 @@ use super::passwords::{read_given, read_secret};
 /// What temporary servers may do outside their own directories, for example to reach encryption keys.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct SandboxExceptions {
+pub(crate) struct SandboxExceptions {
     pub writable: Vec<PathBuf>,
     pub(crate) network: bool,
 }

@@ -4,7 +4,7 @@
 const LOOKALIKES: [char; 7] = ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{feff}'];
 
 /// The words for `error`, which the parser met at `line` (from 1) of `text`.
-pub fn words(text: &str, line: Option<usize>, error: &str) -> String {
+pub(crate) fn words(text: &str, line: Option<usize>, error: &str) -> String {
     // The parser stumbles over it there, or one line later.
     let near = |number: usize| line.is_none_or(|line| number <= line && line <= number + 1);
     let lookalike = text.lines().enumerate().find_map(|(index, content)| {

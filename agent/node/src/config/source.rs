@@ -39,7 +39,7 @@ impl Source {
     pub fn load_alone(&self) -> anyhow::Result<Config> {
         match &self.config {
             Some(path) => Ok(Config::load_alone(path)?),
-            None => pod::settings_alone(),
+            None => pod::sidecar::settings_alone(),
         }
     }
 

@@ -91,7 +91,7 @@ pub(super) fn keep_claimed(environment: &Environment, access: &Arc<Access>) -> a
 }
 
 /// The cluster is there: with an empty directory this member is never its founder again.
-pub(super) fn forget(state_dir: &Path) -> anyhow::Result<()> {
+pub fn forget(state_dir: &Path) -> anyhow::Result<()> {
     let path = state_dir.join(NONCE_FILE);
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

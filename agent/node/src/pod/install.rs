@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use super::state_dir;
+use super::ownership;
 use crate::state::exchange;
 
 // Whose the agent's folder becomes.
@@ -46,11 +46,11 @@ pub fn make_folder(path: &Path, handover: Handover) -> anyhow::Result<()> {
         _ => {}
     }
     if handover.take {
-        state_dir::take(path, "own", false)?;
+        ownership::take(path, "own", false)?;
     }
     let is_closed = fs::read_dir(path).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
     // Where Kubernetes opens all that is on a volume, one that was interrupted on its way to the agent's user may be looked into.
-    if is_closed || state_dir::is_in_part(path) {
+    if is_closed || ownership::is_in_part(path) {
         anyhow::ensure!(
             handover.share,
             "the agent here had a user of its own, and its folder {} is closed to this one: set the annotation regent.dev/agent-user on the \
@@ -63,7 +63,7 @@ pub fn make_folder(path: &Path, handover: Handover) -> anyhow::Result<()> {
         cannot(error);
     }
     if handover.share {
-        state_dir::share(path).with_context(|| format!("cannot open {} to the agent", path.display()))?;
+        ownership::share(path).with_context(|| format!("cannot open {} to the agent", path.display()))?;
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use regent_kube::{Access, ApiError, Pod};
 use tokio::time::sleep;
 
 use super::environment::{Environment, STATE_DIR};
-use super::{OTHER_TIME, bootstrap, inherited, keep_home, state_dir};
+use super::{OTHER_TIME, bootstrap, inherited, keep_home, ownership};
 use crate::config::Config;
 
 /// Between two questions.
@@ -127,10 +127,10 @@ pub async fn is_founded() -> anyhow::Result<bool> {
 /// # Errors
 /// It cannot be opened.
 pub fn hand_over() -> anyhow::Result<()> {
-    if !state_dir::is_of_its_own() {
+    if !ownership::is_of_its_own() {
         return Ok(());
     }
-    state_dir::share(&state_dir()).context("cannot open the agent's directory to the agent")
+    ownership::share(&state_dir()).context("cannot open the agent's directory to the agent")
 }
 
 /// Claims the founding for this pod's member; waits for the API server.

@@ -6,16 +6,16 @@ use std::path::Path;
 use regent_supervisor::{pass_file, sealed_name};
 use tokio::net::UnixStream;
 
-use crate::pod::state_dir;
+use crate::pod::ownership;
 
 /// Connects to the supervisor behind `path`.
 ///
 /// # Errors
 /// In words: nobody listens, or somebody who cannot be the supervisor.
-pub async fn connect(path: &Path) -> Result<UnixStream, String> {
+pub(crate) async fn connect(path: &Path) -> Result<UnixStream, String> {
     let stream = open(path).await.map_err(|error| error.to_string())?;
     let who = stream.peer_cred().map_err(|error| format!("who listens cannot be known: {error}"))?.uid();
-    let beside = std::env::var(state_dir::SUPERVISOR).ok().and_then(|user| user.parse::<u32>().ok());
+    let beside = std::env::var(ownership::SUPERVISOR).ok().and_then(|user| user.parse::<u32>().ok());
     match rustix::process::geteuid().as_raw() {
         own if who == 0 || who == own || Some(who) == beside => Ok(stream),
         0 => {
@@ -34,7 +34,7 @@ pub async fn connect(path: &Path) -> Result<UnixStream, String> {
 }
 
 /// What shows the supervisor in a pod that this is the agent's container: others of the pod do not have the file. Empty where there is none.
-pub fn pass(path: &Path) -> String {
+pub(crate) fn pass(path: &Path) -> String {
     std::fs::read_to_string(pass_file(path)).unwrap_or_default()
 }
 

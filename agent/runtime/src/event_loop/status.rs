@@ -47,7 +47,7 @@ impl Runtime {
         report.warnings.extend(self.shared.wire.warnings());
         report.warnings.extend(self.shared.outgrown.borrow().clone());
         report.warnings.extend(self.shared.changes.warnings());
-        report.warnings.extend(regent_node::pod::state_dir::warning(&self.shared.home));
+        report.warnings.extend(regent_node::pod::ownership::warning(&self.shared.home));
         report.warnings.extend(self.shared.clients.warning(self.member.state(), self.member.is_serving()));
         report.warnings.extend(self.shared.outside.as_ref().and_then(regent_node::external::ExternalPrimary::warnings));
         report.warnings.extend(self.shared.moving_in.warning());

@@ -29,10 +29,10 @@ use tokio::time::{Instant, sleep};
 use super::leaving;
 use super::newcomer::Newcomer;
 use crate::event_loop::Event;
+use crate::event_loop::start::die;
 use crate::frontend::api_certificates::ApiCertificates;
 use crate::frontend::backend;
 use crate::shared::Shared;
-use crate::start::die;
 use crate::tick;
 
 /// One round of questions.

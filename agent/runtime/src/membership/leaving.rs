@@ -24,7 +24,7 @@ use regent_node::state::record::RecordFile;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::joining::{Asker, Place, addresses};
+use super::joining::{Asker, Membership, addresses};
 use super::members;
 use crate::shared::Shared;
 
@@ -63,7 +63,7 @@ pub(crate) struct Departure {
 // === impl Departure ===
 
 impl Departure {
-    pub(crate) fn new(shared: &Arc<Shared>, config: &Arc<Config>, place: &Place, tenure: Tenure) -> Arc<Self> {
+    pub(crate) fn new(shared: &Arc<Shared>, config: &Arc<Config>, place: &Membership, tenure: Tenure) -> Arc<Self> {
         Arc::new(Self {
             shared: Arc::clone(shared),
             config: Arc::clone(config),

@@ -23,8 +23,8 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::joining::{Membership, raft_dir};
+use crate::event_loop::start::die;
 use crate::shared::Shared;
-use crate::start::die;
 
 /// Beside the Raft directory.
 const NOTE: &str = "alone.json";

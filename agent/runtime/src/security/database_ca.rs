@@ -4,7 +4,6 @@
 //! creates it, and only after every other one has answered that it has none.
 
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;

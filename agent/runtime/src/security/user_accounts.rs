@@ -26,7 +26,7 @@ const LATEST: u64 = 3600;
 
 /// The way to the accounts.
 #[derive(Default)]
-pub(crate) struct People {
+pub(crate) struct UserAccounts {
     engine: OnceLock<Arc<dyn DatabaseEngine>>,
     changed: Notify,
     /// Where the settings have the passwords with which accounts begin, also after a restore.

@@ -190,7 +190,7 @@ impl Operator {
     }
 
     /// The server outside that takes the writes.
-    fn outside(&self) -> Result<Box<dyn regent_engine::Outside>, EngineError> {
+    fn outside(&self) -> Result<Box<dyn regent_engine::ExternalServer>, EngineError> {
         let refused = || EngineError::new("find the server outside", Fault::Refused, "this member cannot follow one");
         let place = self.shared.outside.as_ref().ok_or_else(refused)?.reach(&*self.engine)?;
         self.engine.outside(&place).ok_or_else(refused)

@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use anyhow::Context as _;
-use regent_node::pod::state_dir::COPIED;
+use regent_node::pod::ownership::COPIED;
 use regent_node::state::snapshot_marks;
 use regent_sys::file::with_suffix;
 

@@ -8,12 +8,12 @@ use regent_core::EngineKind;
 use regent_supervisor::protocol::{FileContent, Job, Tool};
 
 use super::{Parts, job};
+use crate::bootstrap::option_file;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::first_start::option_file;
-use crate::my_part::{account, admin};
-use crate::my_session::{Call, Session, identifier, literal};
-use crate::part::{Part, missing, taken};
+use crate::mysql_family::partial_restore::{account, admin};
+use crate::mysql_family::session::{Call, Session, identifier, literal};
+use crate::partial_restore::{Part, missing, taken};
 
 /// Reads a copy into MariaDB: `read_only` does not bind the agent's own account, and a demotion does not end its sessions.
 const READER: &str = "restore_part";

@@ -8,9 +8,9 @@ use regent_supervisor::protocol::{Job, Tool};
 
 use super::{Parts, job};
 use crate::error::EngineError;
-use crate::part::{Part, missing, taken};
+use crate::partial_restore::{Part, missing, taken};
 use crate::postgres::Postgres;
-use crate::postgres::part::way;
+use crate::postgres::partial_restore::way;
 use crate::postgres::session::{Call, identifier, literal};
 use crate::traits::*;
 use crate::types::SyncRule;

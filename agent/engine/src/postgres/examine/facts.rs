@@ -5,13 +5,12 @@ use std::time::Duration;
 use regent_core::position::WalPosition;
 use tokio::time::Instant;
 
+use super::super::session::{Call, Lease, Row, Target};
+use super::super::wal;
 use crate::client_rules::ClientRules;
 use crate::error::{EngineError, Fault};
 use crate::examine::Access;
-
-use super::super::people::bytes;
-use super::super::session::{Call, Lease, Row, Target};
-use super::super::wal;
+use crate::postgres::user_accounts::bytes;
 
 /// Some of the questions look at every database.
 const LIMIT: Duration = Duration::from_secs(300);

@@ -14,7 +14,7 @@ use super::{LARGEST_SEGMENT, inherited};
 use crate::config::replication_account;
 use crate::error::EngineError;
 use crate::examine::{Examined, Finding, Heritage};
-use crate::outside::Place;
+use crate::external::Place;
 
 /// Least of the log that a server keeps for members whose copy is just being made, MiB.
 const KEEPS_MB: u64 = 1024;
@@ -111,7 +111,7 @@ pub(in crate::postgres) async fn settings(
     mut session: Lease<'_>,
     place: &Place,
 ) -> Result<FileContent, EngineError> {
-    let closed = session.row(super::super::outside::RULES).await?.flag("closed");
+    let closed = session.row(crate::postgres::external::RULES).await?.flag("closed");
     let mut facts = Facts::ask(target, session, &place.login).await?;
     // Its certificates name another machine; members have their own.
     facts.settings.retain(|(name, _)| !(name.starts_with("ssl") || closed && name == "default_transaction_read_only"));

@@ -11,13 +11,13 @@ use regent_core::logical::Note;
 use regent_supervisor::protocol::{Job, Tool};
 
 use super::super::directory::run_job;
-use super::super::part::way;
 use super::super::session::{Call, identifier, literal};
 use super::definitions::{self, IDENTIFIED, LOGGED};
 use super::examine::DATABASES;
 use super::{CONTROL, HOME, LONG, Logical, SHORT, guard, names, once, patient};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
+use crate::postgres::partial_restore::way;
 
 /// The definitions on their way, in the run directory.
 const DUMP_FILE: &str = "move-in.sql";

@@ -21,7 +21,7 @@ use super::shut::see_same;
 use super::{CONTROL, HOME, LONG, LOOK, Logical, PASS_FILE, SHORT, once, patient, settings};
 use crate::error::EngineError;
 use crate::host::Host;
-use crate::wire;
+use crate::replication_tls;
 
 /// Ends the name of the second.
 pub(super) const KEPT: &str = "_kept";
@@ -52,9 +52,12 @@ impl Logical {
             }
         }
         let anchors = self.config.wire.anchors(MemberId::OUTSIDE);
-        let anchors = anchors.map(|text| FileContent { path: wire::anchors_path(Path::new(""), MemberId::OUTSIDE), text });
+        let anchors =
+            anchors.map(|text| FileContent { path: replication_tls::anchors_path(Path::new(""), MemberId::OUTSIDE), text });
         let files = anchors.into_iter().chain([settings::file(PASS_FILE, line)]).collect();
-        wire::write(host, files).await.map_err(|error| EngineError { doing: "write the old server's password", ..error })
+        replication_tls::write(host, files)
+            .await
+            .map_err(|error| EngineError { doing: "write the old server's password", ..error })
     }
 
     /// Lets the old server forget what no failover can lose.

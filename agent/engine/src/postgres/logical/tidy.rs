@@ -8,7 +8,7 @@ use super::slots::{KEPT, drop_slots};
 use super::{CONTROL, HOME, Logical, PASS_FILE, SHORT, guard, names, once, settings};
 use crate::error::EngineError;
 use crate::host::Host;
-use crate::wire;
+use crate::replication_tls;
 
 // === impl Logical ===
 
@@ -82,7 +82,7 @@ impl Logical {
             all?;
             session.run(&format!("DROP SCHEMA IF EXISTS {} CASCADE", self.name)).await?;
         }
-        wire::write(host, vec![settings::file(PASS_FILE, String::new())]).await
+        replication_tls::write(host, vec![settings::file(PASS_FILE, String::new())]).await
     }
 
     /// There: a server that was given up for lost is closed, and no log is kept for the cluster any more.

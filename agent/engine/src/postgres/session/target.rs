@@ -13,7 +13,7 @@ use super::Call;
 use super::fault::from_sqlx;
 use crate::config::{Config, Secret, replication_account};
 use crate::error::{EngineError, Fault};
-use crate::wire::{POSTGRES_REQUEST, UNVERIFIED, Way};
+use crate::replication_tls::{POSTGRES_REQUEST, UNVERIFIED, Way};
 
 /// Where to connect, and as whom.
 #[derive(Clone)]

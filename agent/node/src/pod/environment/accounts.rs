@@ -47,7 +47,7 @@ enum Password {
 
 /// Files with passwords of the user's.
 #[derive(Debug, Default)]
-pub struct PasswordFiles {
+pub(crate) struct PasswordFiles {
     pub(super) application: Option<PathBuf>,
     pub(super) owner: Option<PathBuf>,
     pub(super) reader: Option<PathBuf>,

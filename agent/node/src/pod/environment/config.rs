@@ -30,7 +30,7 @@ fn drain_ms(period_seconds: u16) -> u64 {
 
 impl Environment {
     /// The agent's settings: of a founder, or of one that joins.
-    pub fn config(self, founds: bool, passwords: PasswordFiles) -> Config {
+    pub(crate) fn config(self, founds: bool, passwords: PasswordFiles) -> Config {
         let own = |port: u16| format!("{}.{}.{}.svc:{port}", self.pod.name, self.subdomain, self.pod.namespace);
         let (peer, api, database) = (own(PEER_PORT), own(API_PORT), own(self.port));
         let id = founds.then_some(self.first_id);

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use regent_engine::alone::COPIED_TABLESPACES;
+use regent_engine::temporary::COPIED_TABLESPACES;
 use regent_supervisor::homes::{ORIGINAL_LOCATIONS, original_locations};
 use rustix::fs::OFlags;
 

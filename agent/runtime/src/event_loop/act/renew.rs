@@ -57,7 +57,7 @@ impl Runtime {
         });
     }
 
-    pub(crate) fn take_renew(&mut self, mut renew: Box<Renew>, reply: RenewTo) {
+    pub(in crate::event_loop) fn take_renew(&mut self, mut renew: Box<Renew>, reply: RenewTo) {
         renew.report.clock_ahead_ms = ahead_ms(renew.report.wall_ms, clock::wall_ms());
         if self.coordinator.is_none() {
             // Elected a moment ago, it coordinates as soon as an entry of its term is applied. Otherwise: dropping the sender

@@ -6,7 +6,7 @@ use std::time::Duration;
 use regent_core::line::{Kin, Line};
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::{EngineKind, MemberId};
-use regent_engine::{EngineError, Fault, Outside, Upstream};
+use regent_engine::{EngineError, ExternalServer, Fault, Upstream};
 use regent_node::external::ExternalPrimary;
 use regent_supervisor::protocol::{Ask, Done, Job};
 use tokio::time::{Instant, sleep};
@@ -113,7 +113,7 @@ impl Operator {
 
     /// Of whom a copy is made. Of another site it is the replica that members receive from: the primary is ahead of it. It holds all that this
     /// member ever wrote, for servers of MySQL's family pass over what bears their own number.
-    pub(super) async fn donor_outside(&self, (host, port): (&str, u16)) -> Result<Box<dyn Outside>, EngineError> {
+    pub(super) async fn donor_outside(&self, (host, port): (&str, u16)) -> Result<Box<dyn ExternalServer>, EngineError> {
         let primary = self.outside()?;
         let Some(site) = self.site().filter(|_| self.engine.kind() != EngineKind::Postgres) else { return Ok(primary) };
         let wanted = primary.look(SHORT).await?.position;

@@ -1,0 +1,140 @@
+//! Places at a port: a flood of connections costs the flooder, and nobody else.
+//!
+//! ```text
+//!   accept ── enter(address) ──► Place ── stay() while it does something ── rest() ──► dropped: free again
+//!                  │
+//!                  └─ all taken: the longest idle connection of whoever has most is sent away
+//! ```
+//!
+//! A connection that does something is never sent away; one that has said nothing yet, or nothing more, gives way to a newer one. So
+//! a health check gets in however many idle connections there are.
+//!
+//! Behind a door there may be [`Seats`], for those whom somebody else has to listen to until they have said who they are.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+mod book;
+mod line;
+mod seats;
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use book::Book;
+pub use seats::{Seat, Seats};
+use tokio::sync::Notify;
+
+/// How many connections at a time, and who gives way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Of everybody.
+    pub all: usize,
+    /// Of one address.
+    pub each: usize,
+    /// Who gives way where nobody has more than the newcomer's own network.
+    pub yields: Yields,
+}
+
+/// Who gives way to whom, of one network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Yields {
+    /// The oldest idle connection: whoever connects anew has something to ask.
+    Oldest,
+    /// The newcomer: those before it wait for something.
+    Newest,
+}
+
+/// The places of a port, or of several.
+#[derive(Debug)]
+pub struct Limiter {
+    book: Mutex<Book<Arc<Notify>>>,
+}
+
+/// The place of one connection, idle at first; free again when dropped.
+#[derive(Debug)]
+pub struct Slot {
+    doors: Arc<Limiter>,
+    number: u64,
+    told: Arc<Notify>,
+    /// Another connection was sent away for this one.
+    pub crowded: bool,
+}
+
+// === impl Limiter ===
+
+impl Limiter {
+    /// All places free.
+    #[must_use]
+    pub fn new(limits: Limits) -> Arc<Self> {
+        Arc::new(Self { book: Mutex::new(Book::new(limits)) })
+    }
+
+    /// A place for a connection from this address; `None` if it is to be closed, for nobody gives way.
+    #[must_use]
+    pub fn enter(self: &Arc<Self>, from: IpAddr) -> Option<Slot> {
+        let told = Arc::new(Notify::new());
+        let (number, gone) = self.book().enter(from, Arc::clone(&told))?;
+        if let Some(gone) = &gone {
+            // Kept for it where it does not listen at this moment.
+            gone.notify_one();
+        }
+        Some(Slot { doors: Arc::clone(self), number, told, crowded: gone.is_some() })
+    }
+
+    fn book(&self) -> MutexGuard<'_, Book<Arc<Notify>>> {
+        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+// === impl Slot ===
+
+impl Slot {
+    /// It does something now, and is not sent away.
+    pub fn stay(&self) {
+        self.doors.book().stay(self.number);
+    }
+
+    /// [`Slot::stay`] for one who will not listen any more. False: it was sent away before.
+    #[must_use]
+    pub fn keep(&self) -> bool {
+        let mut book = self.doors.book();
+        book.stay(self.number);
+        book.has(self.number)
+    }
+
+    /// It does nothing any more, and gives way where the port is full.
+    pub fn rest(&self) {
+        self.doors.book().rest(self.number);
+    }
+
+    /// Returns when this connection has to close: its place is another's already.
+    pub async fn sent_away(&self) {
+        self.told.notified().await;
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.doors.book().leave(self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn whoever_is_sent_away_hears_of_it_and_whoever_leaves_makes_room() {
+        let doors = Limiter::new(Limits { all: 1, each: 1, yields: Yields::Oldest });
+        let address = IpAddr::from([10, 0, 0, 1]);
+        let first = doors.enter(address).unwrap();
+        let second = doors.enter(address).unwrap();
+        first.sent_away().await;
+        assert!(second.crowded && !first.crowded);
+        assert!(second.keep() && !first.keep());
+        drop(first);
+        assert!(doors.enter(address).is_none(), "it is at work");
+        drop(second);
+        assert!(!doors.enter(address).unwrap().crowded);
+    }
+}

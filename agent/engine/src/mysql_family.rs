@@ -1,0 +1,23 @@
+//! What MySQL and MariaDB share.
+
+pub(crate) mod blockers;
+pub(crate) mod clients;
+pub(crate) mod column;
+pub(crate) mod commit_throttle;
+pub(crate) mod connection_reserve;
+pub(crate) mod copy;
+pub(crate) mod counters;
+pub(crate) mod dump;
+pub(crate) mod events;
+pub(crate) mod external_files;
+pub(crate) mod json;
+pub(crate) mod lock;
+pub(crate) mod log_retention;
+pub(crate) mod partial_restore;
+pub(crate) mod privileges;
+pub(crate) mod relay;
+pub(crate) mod session;
+pub(crate) mod setup;
+pub(crate) mod temporary;
+pub(crate) mod tls;
+pub mod tokens;

@@ -1,0 +1,71 @@
+//! Closes the client sessions of a MySQL or MariaDB server that is no longer primary.
+//!
+//! A session on a read-only server answers pings, so a connection pool would keep it and fail every write.
+
+use std::time::Duration;
+
+use regent_core::EngineKind;
+
+use super::session::{Call, Kept, Session};
+use crate::error::EngineError;
+
+/// SQL condition on the process list that selects applications. Binlog readers stay: a replica writes the binlog too.
+pub(crate) const IS_CLIENT: &str = "user NOT IN ('system user', 'event_scheduler', 'unauthenticated user', 'regent', 'regent_clone') \
+    AND user NOT LIKE 'regent\\_m%' AND command NOT LIKE 'Binlog Dump%' AND command NOT IN ('Daemon', 'Killed')";
+
+/// How long a running statement may take to send its reply.
+const REPLY_GRACE: Duration = Duration::from_millis(200);
+const POLL: Duration = Duration::from_millis(2);
+/// `ER_NO_SUCH_THREAD`: the session has ended by itself.
+const NO_SUCH_THREAD: u16 = 1094;
+
+/// The table that lists sessions.
+pub(crate) fn process_list(kind: EngineKind) -> &'static str {
+    if kind == EngineKind::Mariadb { "information_schema.processlist" } else { "performance_schema.processlist" }
+}
+
+/// Closes all client sessions of a server that has just become read-only.
+///
+/// `read_only` waits for commits, but not for their replies. A session is therefore closed once it is idle, or after a short grace.
+pub(crate) async fn close_after_reply(kind: EngineKind, session: &mut Session, call: &Call) -> Result<(), EngineError> {
+    let grace = call.within(REPLY_GRACE.min(call.left() / 2));
+    let list = format!("SELECT id, command FROM {} WHERE {IS_CLIENT}", process_list(kind));
+    let mut clients = session.rows(call, &list).await?;
+    loop {
+        let is_late = grace.left().is_zero();
+        let (idle, busy): (Vec<_>, Vec<_>) = clients.iter().partition(|row| is_late || row.text("command") == "Sleep");
+        kill(kind, session, call, idle.iter().filter_map(|row| row.number("id")).collect()).await?;
+        if busy.is_empty() {
+            return Ok(());
+        }
+        tokio::time::sleep(POLL).await;
+        // Only these: pools reconnect at once, and would keep the loop going.
+        let ids = busy.iter().map(|row| row.text("id")).collect::<Vec<_>>().join(", ");
+        clients = session.rows(call, &format!("{list} AND id IN ({ids})")).await?;
+    }
+}
+
+/// See [`crate::traits::Replication::close_clients`]. Holding `control` keeps a promotion from running in between.
+pub(crate) async fn close_remote(kind: EngineKind, control: &Kept, deadline: Duration) -> Result<(), EngineError> {
+    let call = Call::new("close client sessions", deadline);
+    let mut session = control.lock(&call).await?;
+    // TCP sessions are listed as `host:port`.
+    let list =
+        format!("SELECT id, @@GLOBAL.read_only AS read_only FROM {} WHERE {IS_CLIENT} AND host LIKE '%:%'", process_list(kind));
+    let clients = session.rows(&call, &list).await?;
+    let ids = clients.iter().filter(|row| row.flag("read_only")).filter_map(|row| row.number("id")).collect();
+    kill(kind, &mut session, &call, ids).await
+}
+
+/// Closes these sessions. It does not wait for their rollback.
+pub(crate) async fn kill(kind: EngineKind, session: &mut Session, call: &Call, ids: Vec<u64>) -> Result<(), EngineError> {
+    // A hard KILL on MariaDB would commit a transaction that waits for a replica.
+    let kill = if kind == EngineKind::Mariadb { "KILL SOFT CONNECTION" } else { "KILL" };
+    for id in ids {
+        match session.run(call, &format!("{kill} {id}")).await {
+            Err(failed) if failed.number == NO_SUCH_THREAD => {}
+            other => other?,
+        }
+    }
+    Ok(())
+}

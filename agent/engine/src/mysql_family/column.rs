@@ -1,0 +1,215 @@
+//! Columns of MySQL and MariaDB: their stored values, the digest of a table, and conditions on a key.
+//!
+//! `regentctl verify` and every logical copy compare tables by this digest.
+
+use super::json;
+use super::session::{Row, identifier, literal};
+
+/// Version 1 hashes `FLOAT` and JSON exactly, and includes the history of system-versioned tables.
+pub(crate) const DIGEST_VERSION: u8 = 1;
+/// The `row_end` of a current row before MariaDB 11.5, and from then on.
+pub(crate) const CURRENT_ROW_END: [&str; 2] = ["'2038-01-19 03:14:07.999999'", "'2106-02-07 06:28:15.999999'"];
+
+/// The columns that a table stores.
+#[derive(Clone, Debug)]
+pub(crate) struct Columns {
+    pub(crate) all: Vec<Column>,
+    pub(crate) is_versioned: bool,
+}
+
+/// One column.
+#[derive(Clone, Debug)]
+pub(crate) struct Column {
+    pub(crate) name: String,
+    pub(crate) kind: Kind,
+    pub(crate) character_set: String,
+    /// The server computes it when a row is written.
+    pub(crate) is_generated: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Written as it is.
+    Number,
+    /// A number behind its name: ENUM, SET, BIT.
+    Ordinal,
+    /// Not exact as text.
+    Float,
+    Double,
+    /// As text, in the session's time zone.
+    Time,
+    /// By its bytes.
+    Text,
+    Bytes,
+    Vector,
+    /// BLOB and TEXT types that can exceed 64 KiB.
+    Large,
+    /// MySQL's binary JSON.
+    Json,
+    /// The end of a row's period in a system-versioned table.
+    RowEnd,
+    /// The rest: small BLOB and TEXT types, UUID, INET6, geometry.
+    Other,
+}
+
+impl Columns {
+    /// From a table's `TABLE_TYPE` and its rows of `information_schema.COLUMNS`.
+    pub(crate) fn read<'a>(table_type: &str, rows: impl Iterator<Item = &'a Row> + Clone) -> Self {
+        let is_versioned = table_type == "SYSTEM VERSIONED";
+        let mut all: Vec<Column> = rows.clone().filter_map(Column::read).collect();
+        if is_versioned && !rows.into_iter().any(|row| row.text("GENERATION_EXPRESSION") == "ROW END") {
+            // The catalog does not list implicit period columns.
+            let hidden = |(name, kind): (&str, Kind)| Column {
+                name: name.to_owned(),
+                kind,
+                character_set: String::new(),
+                is_generated: false,
+            };
+            all.extend([("row_start", Kind::Time), ("row_end", Kind::RowEnd)].map(hidden));
+        }
+        Self { all, is_versioned }
+    }
+
+    /// What follows `FROM` to read every stored row.
+    pub(crate) fn source(&self, database: &str, table: &str) -> String {
+        let history = if self.is_versioned { " FOR SYSTEM_TIME ALL" } else { "" };
+        format!("{}.{}{history}", identifier(database), identifier(table))
+    }
+
+    /// The select list for the row count `found` and the `digest`. Not every server has `MD5`.
+    pub(crate) fn digest(&self) -> String {
+        let values: String = self.all.iter().map(|column| format!(", {}", column.digest())).collect();
+        format!(
+            "COUNT(*) AS found, SUM(CAST(CONV(LEFT(SHA2(CONCAT_WS(',', ''{values}), 256), 15), 16, 10) AS UNSIGNED)) AS digest"
+        )
+    }
+}
+
+// === impl Column ===
+
+impl Column {
+    /// From `information_schema.COLUMNS`. `None` for a virtual column, and for a transaction ID, which is local to a server.
+    pub(crate) fn read(row: &Row) -> Option<Self> {
+        let expression = row.text("GENERATION_EXPRESSION");
+        let is_period = matches!(expression, "ROW START" | "ROW END");
+        if row.text("EXTRA").contains("VIRTUAL") || (is_period && row.text("DATA_TYPE") == "bigint") {
+            return None;
+        }
+        let character_set = row.text("CHARACTER_SET_NAME").to_owned();
+        let kind = match row.text("DATA_TYPE").to_ascii_lowercase().as_str() {
+            _ if expression == "ROW END" => Kind::RowEnd,
+            "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "decimal" | "year" => Kind::Number,
+            "enum" | "set" | "bit" => Kind::Ordinal,
+            "float" => Kind::Float,
+            "double" => Kind::Double,
+            "date" | "time" | "datetime" | "timestamp" => Kind::Time,
+            "binary" | "varbinary" => Kind::Bytes,
+            "char" | "varchar" => Kind::Text,
+            "vector" => Kind::Vector,
+            "mediumblob" | "longblob" | "mediumtext" | "longtext" => Kind::Large,
+            "json" => Kind::Json,
+            _ => Kind::Other,
+        };
+        Some(Self {
+            name: row.text("COLUMN_NAME").to_owned(),
+            kind,
+            character_set,
+            is_generated: !is_period && !expression.is_empty(),
+        })
+    }
+
+    /// An expression that prints the stored value without loss.
+    pub(crate) fn exact(&self) -> String {
+        let name = identifier(&self.name);
+        match self.kind {
+            // A FLOAT prints six digits, a DOUBLE all of them.
+            // MariaDB neither prints nor parses a negative zero. It stores one when a tiny number is rounded to FLOAT.
+            Kind::Float => format!("IF({name} = 0 AND ATAN2({name}, -1) < 0, -1e-300, {name} * 1e0)"),
+            Kind::Double => format!("{name} * 1e0"),
+            // The driver does not know the column type.
+            Kind::Vector => format!("UNHEX(HEX({name}))"),
+            Kind::Ordinal => format!("CAST({name} AS UNSIGNED)"),
+            Kind::RowEnd => format!("IF(CAST({name} AS CHAR) IN ({}), NULL, {name})", CURRENT_ROW_END.join(", ")),
+            _ => name,
+        }
+    }
+
+    /// A short text for a value, never NULL.
+    fn digest(&self) -> String {
+        let exact = self.exact();
+        let value = match self.kind {
+            Kind::Number | Kind::Float | Kind::Double | Kind::Time | Kind::Ordinal | Kind::RowEnd => exact,
+            Kind::Json => json::digest(&exact),
+            Kind::Text | Kind::Bytes | Kind::Vector | Kind::Large | Kind::Other => format!("CRC32({exact})"),
+        };
+        format!("IFNULL({value}, 'N')")
+    }
+
+    /// Whether rows can be walked by it.
+    pub(crate) fn orders(&self) -> bool {
+        !matches!(self.kind, Kind::Float | Kind::Double | Kind::Vector)
+    }
+
+    /// Its value as [`Column::literal`] takes it.
+    pub(crate) fn key(&self) -> String {
+        let name = identifier(&self.name);
+        match self.kind {
+            Kind::Ordinal => format!("{name} + 0"),
+            Kind::Text | Kind::Bytes => format!("HEX({name})"),
+            _ => name,
+        }
+    }
+
+    /// A value from a key, to be compared with the column. `None`: it is none of this column's.
+    pub(crate) fn literal(&self, value: &str) -> Option<String> {
+        let hex = || value.bytes().all(|byte| byte.is_ascii_hexdigit()).then(|| format!("X'{value}'"));
+        let number = || value.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'-' | b'.'));
+        match self.kind {
+            Kind::Number | Kind::Ordinal => (!value.is_empty() && number()).then(|| value.to_owned()),
+            // The column's collation wins over the literal's.
+            Kind::Text => hex().map(|hex| format!("_{} {hex}", self.character_set)),
+            Kind::Bytes => hex(),
+            Kind::Time | Kind::RowEnd | Kind::Large | Kind::Json | Kind::Other => Some(literal(value)),
+            Kind::Float | Kind::Double | Kind::Vector => None,
+        }
+    }
+}
+
+/// Rows behind a key, or up to it: columns with their literals. Written out, for rows in parentheses are not looked up by an index.
+pub(crate) fn compare(key: &[(String, String)], behind: bool) -> String {
+    let (less, last) = if behind { (">", ">") } else { ("<", "<=") };
+    let alternatives = key.iter().enumerate().map(|(index, (column, value))| {
+        let mut terms: Vec<String> = key[..index].iter().map(|(column, value)| format!("{column} = {value}")).collect();
+        let sign = if index + 1 == key.len() { last } else { less };
+        terms.push(format!("{column} {sign} {value}"));
+        format!("({})", terms.join(" AND "))
+    });
+    format!("({})", alternatives.collect::<Vec<_>>().join(" OR "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn column(kind: &str, set: &str) -> Column {
+        let row = [("COLUMN_NAME", "a`b"), ("DATA_TYPE", kind), ("CHARACTER_SET_NAME", set)];
+        Column::read(&Row::new(row.map(|(name, value)| (name.to_owned(), Some(value.to_owned()))).to_vec())).expect("a column")
+    }
+
+    #[test]
+    fn a_key_stays_a_value_whatever_is_in_it() {
+        assert_eq!(column("varchar", "latin1").literal("E4"), Some("_latin1 X'E4'".to_owned()));
+        assert_eq!(column("varchar", "latin1").literal("' OR 1"), None);
+        assert_eq!(column("int", "").literal("-7"), Some("-7".to_owned()));
+        assert_eq!(column("int", "").literal("7 OR 1"), None);
+        assert_eq!(column("datetime", "").literal("2026-01-01' OR '"), Some("'2026-01-01'' OR '''".to_owned()));
+        assert_eq!(column("int", "").digest(), "IFNULL(`a``b`, 'N')");
+    }
+
+    #[test]
+    fn keys_of_several_columns_are_compared_from_left_to_right() {
+        let key = [("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())];
+        assert_eq!(compare(&key, true), "((a > 1) OR (a = 1 AND b > 2))");
+        assert_eq!(compare(&key, false), "((a < 1) OR (a = 1 AND b <= 2))");
+    }
+}

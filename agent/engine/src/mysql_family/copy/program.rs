@@ -1,0 +1,219 @@
+//! Routines, views, triggers and events.
+
+use std::fmt;
+
+use super::sink::LENIENT;
+use super::{Sink, names, step};
+use crate::error::{EngineError, Fault};
+use crate::mysql_family::session::{Session, identifier, literal};
+use crate::mysql_family::tokens;
+
+/// "Unknown table": only MySQL 9 has libraries.
+const NO_SUCH_CATALOG: u16 = 1109;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Library,
+    Routine,
+    View,
+    Trigger,
+    Event,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Program {
+    pub(crate) kind: Kind,
+    pub(crate) database: String,
+    pub(crate) name: String,
+    /// The table of a trigger; empty for other kinds.
+    pub(crate) table: String,
+    /// The kind as SQL writes it.
+    keyword: String,
+    create: String,
+    /// The `SET` statement for the session settings that it was created under.
+    settings: String,
+    /// The collation that the database had then, and the one that it has now, if they differ.
+    pub(crate) collations: Option<(String, String)>,
+    /// What the catalog says about it, for the comparison.
+    facts: String,
+}
+
+impl Kind {
+    /// A query for `keyword`, `name`, `parent` and `facts`, in the order of creation.
+    fn list(self, database: &str, name: Option<&str>) -> String {
+        let (catalog, prefix, keyword, parent, facts, order) = match self {
+            Self::Library => ("LIBRARIES", "LIBRARY", "'LIBRARY'", "''", "LIBRARY_DEFINITION", "2"),
+            Self::Routine => {
+                ("ROUTINES", "ROUTINE", "ROUTINE_TYPE", "''", "DEFINER, SECURITY_TYPE, SQL_MODE, ROUTINE_DEFINITION", "1, 2")
+            }
+            Self::View => ("VIEWS", "TABLE", "'VIEW'", "''", "DEFINER, SECURITY_TYPE, CHECK_OPTION", "2"),
+            Self::Trigger => (
+                "TRIGGERS",
+                "TRIGGER",
+                "'TRIGGER'",
+                "EVENT_OBJECT_TABLE",
+                "DEFINER, ACTION_TIMING, EVENT_MANIPULATION, SQL_MODE",
+                "3, ACTION_ORDER",
+            ),
+            Self::Event => {
+                ("EVENTS", "EVENT", "'EVENT'", "''", "DEFINER, INTERVAL_VALUE, INTERVAL_FIELD, TIME_ZONE, SQL_MODE", "2")
+            }
+        };
+        let named = name.map(|name| format!(" AND {prefix}_NAME = {}", literal(name))).unwrap_or_default();
+        let facts: Vec<String> = facts.split(", ").map(|fact| format!("CRC32({fact})")).collect();
+        format!(
+            "SELECT {keyword} AS keyword, {prefix}_NAME AS name, {parent} AS parent, CONCAT_WS(' ', {}) AS facts, {prefix}_SCHEMA AS db \
+             FROM information_schema.{catalog} WHERE {prefix}_SCHEMA = {}{named} ORDER BY {order}",
+            facts.join(", "),
+            literal(database)
+        )
+    }
+}
+
+impl Program {
+    /// All programs of a database.
+    pub(crate) async fn read_all(session: &mut Session, database: &str) -> Result<Vec<Self>, EngineError> {
+        let current = names(session, &format!("USE {}; SELECT @@collation_database", identifier(database))).await?.concat();
+        let mut all = Vec::new();
+        for kind in [Kind::Library, Kind::Routine, Kind::View, Kind::Trigger, Kind::Event] {
+            let rows = match session.rows(&step(), &kind.list(database, None)).await {
+                Err(failed) if kind == Kind::Library && failed.number == NO_SUCH_CATALOG => continue,
+                rows => rows?,
+            };
+            // MariaDB compares some of these names without case.
+            for row in rows.iter().filter(|row| row.text("db") == database) {
+                let [keyword, name, table, facts, database] =
+                    ["keyword", "name", "parent", "facts", "db"].map(|column| row.text(column).to_owned());
+                let mut program = Self {
+                    kind,
+                    database,
+                    name,
+                    table,
+                    keyword,
+                    facts,
+                    create: String::new(),
+                    settings: String::new(),
+                    collations: None,
+                };
+                program.read_statement(session, &current).await.map_err(|error| error.about(&program))?;
+                all.push(program);
+            }
+        }
+        Ok(all)
+    }
+
+    async fn read_statement(&mut self, session: &mut Session, database_collation: &str) -> Result<(), EngineError> {
+        let row = session.raw_row(&step(), &format!("SHOW CREATE {} {}", self.keyword, identifier(&self.name))).await?;
+        let bytes = row.get(match self.kind {
+            Kind::View => 1,
+            Kind::Library | Kind::Routine | Kind::Trigger => 2,
+            Kind::Event => 3,
+        });
+        let bytes = bytes.ok_or_else(|| step().error(Fault::Denied, "the login may not read its definition"))?;
+        let variables = ["sql_mode", "time_zone", "character_set_client", "collation_connection"].into_iter();
+        let mut settings: Vec<String> = variables
+            .filter(|name| row.get(*name).is_some())
+            .map(|name| format!("{name} = {}", literal(&row.text(name))))
+            .collect();
+        self.create = match std::str::from_utf8(bytes) {
+            Ok(text) => text.to_owned(),
+            // Its literals keep their meaning, because the connection's collation stays.
+            Err(_) => {
+                settings.push("character_set_client = utf8mb4".to_owned());
+                let text = format!("CONVERT(x'{}' USING {})", hex::encode(bytes), literal(&row.text("character_set_client")));
+                let converted = names(session, &format!("SELECT CONVERT({text} USING utf8mb4)")).await?.concat();
+                Some(converted)
+                    .filter(|text| !text.is_empty())
+                    .ok_or_else(|| step().error(Fault::Refused, "its definition is not valid text"))?
+            }
+        };
+        self.settings = format!("SET {}", settings.join(", "));
+        let then = row.text("Database Collation");
+        self.collations = (!then.is_empty() && then != database_collation).then(|| (then, database_collation.to_owned()));
+        Ok(())
+    }
+
+    /// Whether its text names an object of its own database by a qualified name. See [`tokens::mentions`].
+    pub(crate) fn names_its_database(&self, columns: &[String]) -> bool {
+        tokens::mentions(&self.create, &self.database, columns)
+    }
+
+    /// Whether its text has `name` as a quoted identifier, as the text of a view that reads it does.
+    pub(crate) fn uses(&self, name: &str) -> bool {
+        self.create.contains(&identifier(name))
+    }
+
+    /// Gives an event that replication has disabled the status that a promotion would give it.
+    pub(crate) fn as_on_primary(&mut self) {
+        let mut tokens = tokens::split(&self.create);
+        let status = tokens.iter().position(|token| matches!(*token, "ENABLE" | "DISABLE")).filter(|_| self.kind == Kind::Event);
+        if let Some(at) = status.filter(|at| tokens.get(at + 2) == Some(&"ON")) {
+            tokens.splice(at..tokens.len().min(at + 5), ["ENABLE"]);
+            self.create = tokens.concat();
+        }
+    }
+
+    /// The statements for a file, without the last delimiter. They act on the database that the file is loaded into.
+    pub(crate) fn script(&self) -> String {
+        let mut tokens = tokens::split(&self.create);
+        // MariaDB keeps a trigger's header as it was typed.
+        let header = tokens.iter().position(|token| self.kind == Kind::Trigger && token.eq_ignore_ascii_case("EACH"));
+        for at in 1..header.unwrap_or(0) {
+            if let Some(name) = tokens[..at].iter().rposition(|token| !token.trim().is_empty()).filter(|_| tokens[at] == ".") {
+                tokens[name..=at].fill("");
+            }
+        }
+        let (before, after) = self.context();
+        let drop = format!("DROP {} IF EXISTS {}", self.keyword, identifier(&self.name));
+        format!("{before};\n{drop};\nDELIMITER ;;\n{}\n;;\nDELIMITER ;\n{after}", tokens.concat())
+    }
+
+    fn context(&self) -> (String, String) {
+        let collate = |collation: &str| format!("ALTER DATABASE COLLATE {}", literal(collation));
+        match &self.collations {
+            Some((then, now)) => (format!("{}; {}", collate(then), self.settings), format!("{LENIENT}; {}", collate(now))),
+            None => (self.settings.clone(), LENIENT.to_owned()),
+        }
+    }
+
+    /// Creates each program in its `database`, and compares it. Returns those that the server refused, each with the reason.
+    pub(crate) async fn create_all(programs: Vec<Self>, sink: &mut Sink<'_>) -> Result<Vec<(Self, EngineError)>, EngineError> {
+        let mut waiting = programs;
+        // A view needs the views and functions that it reads.
+        loop {
+            let (tried, mut refused) = (waiting.len(), Vec::new());
+            for program in waiting {
+                if let Some(reason) = program.create(sink).await.map_err(|error| error.about(&program))? {
+                    refused.push((program, reason));
+                }
+            }
+            if refused.len() == tried {
+                return Ok(refused);
+            }
+            waiting = refused.into_iter().map(|(program, _)| program).collect();
+        }
+    }
+
+    async fn create(&self, sink: &mut Sink<'_>) -> Result<Option<EngineError>, EngineError> {
+        let (before, after) = self.context();
+        sink.enter(&self.database).await?;
+        sink.run(&before).await?;
+        let created = sink.run(&self.create).await;
+        sink.run(&after).await?;
+        if created.is_err() {
+            return Ok(created.err());
+        }
+        let found = sink.session.rows(&step(), &self.kind.list(&self.database, Some(&self.name))).await?;
+        // The server drops an event whose time has passed.
+        if found.iter().any(|row| row.text("facts") == self.facts) || (self.kind == Kind::Event && found.is_empty()) {
+            return Ok(None);
+        }
+        Err(step().error(Fault::Server, "the copy has another definition"))
+    }
+}
+
+impl fmt::Display for Program {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}.{}", self.keyword.to_lowercase(), self.database, self.name)
+    }
+}

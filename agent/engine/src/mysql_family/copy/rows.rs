@@ -1,0 +1,166 @@
+//! Streams the rows of one table as `INSERT` statements, in bounded memory.
+
+use super::sink::CURRENT;
+use super::{Sink, Table, scan, step};
+use crate::error::EngineError;
+use crate::mysql_family::column::{Column, Kind};
+use crate::mysql_family::json;
+use crate::mysql_family::session::{Call, RawRow, Session, identifier, literal};
+
+/// A statement is sent once it has this many bytes.
+const BATCH: usize = 512 << 10;
+/// A longer BLOB or TEXT value is read and written in chunks of this many characters.
+const CHUNK: u64 = 256 << 10;
+
+/// Copies the `count` rows that `session` sees.
+pub(super) async fn copy(session: &mut Session, table: &Table, count: u64, sink: &mut Sink<'_>) -> Result<(), EngineError> {
+    let plan = Plan::of(table);
+    if count > 0 && plan.copy_small(session, sink).await? < count {
+        plan.copy_large(session, sink).await?;
+    }
+    Ok(())
+}
+
+/// The literal for a value of [`Column::exact`]. Whatever a character set conversion could change is written in hex.
+pub(super) fn value(column: &Column, bytes: Option<&[u8]>) -> String {
+    let Some(bytes) = bytes else { return if column.kind == Kind::RowEnd { CURRENT } else { "NULL" }.to_owned() };
+    let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'-' | b'.'));
+    let is_plain = |text: &str| match column.character_set.as_str() {
+        _ if text.contains(|c: char| c.is_ascii_control() && c != '\n') => false,
+        "utf8mb4" | "utf8mb3" | "utf8" => true,
+        "" | "latin1" | "ascii" => text.is_ascii(),
+        _ => false,
+    };
+    match (column.kind, std::str::from_utf8(bytes)) {
+        (Kind::Number | Kind::Ordinal, Ok(text)) if is_number(text) => text.to_owned(),
+        (Kind::Json, Ok(text)) => literal(text),
+        (kind, Ok(text)) if kind != Kind::Vector && is_plain(text) => literal(text),
+        _ => format!("x'{}'", hex::encode(bytes)),
+    }
+}
+
+/// The rows of one transaction.
+#[derive(Default)]
+struct Batch {
+    sql: String,
+    statements: usize,
+}
+
+impl Batch {
+    fn add(&mut self, insert: &str, values: &[String]) {
+        if self.statements == 0 || values.iter().any(|value| json::needs_tables(value)) {
+            self.sql.extend([if self.statements == 0 { "" } else { ";\n" }, insert]);
+            self.statements += 1;
+        } else {
+            self.sql.push(',');
+        }
+        self.sql.extend(["\n(", &values.join(","), ")"]);
+    }
+
+    async fn send(self, sink: &mut Sink<'_>) -> Result<(), EngineError> {
+        match self.statements {
+            0 => Ok(()),
+            1 => sink.run(&self.sql).await,
+            _ => sink.run(&format!("BEGIN;\n{};\nCOMMIT", self.sql)).await,
+        }
+    }
+}
+
+/// The statements for one table.
+struct Plan<'a> {
+    columns: Vec<&'a Column>,
+    source: String,
+    insert: String,
+    /// An expression for the longest BLOB or TEXT value of a row, in bytes.
+    longest: String,
+}
+
+impl<'a> Plan<'a> {
+    fn of(table: &'a Table) -> Self {
+        let columns: Vec<&Column> = table.columns.all.iter().filter(|column| !column.is_generated).collect();
+        let names: Vec<String> = columns.iter().map(|column| identifier(&column.name)).collect();
+        let large = columns.iter().filter(|column| column.kind == Kind::Large);
+        let lengths: String = large.map(|column| format!(", IFNULL(LENGTH({}), 0)", column.exact())).collect();
+        Self {
+            source: table.columns.source(&table.database, &table.name),
+            insert: format!("INSERT INTO {} ({}) VALUES", identifier(&table.name), names.join(", ")),
+            longest: format!("GREATEST(0, 0{lengths})"),
+            columns,
+        }
+    }
+
+    /// The select list: a value for each column, then the type hints of each JSON column, then `last`.
+    fn select(&self, read: impl Fn(&Column) -> String, last: &str) -> String {
+        let hints = self.columns.iter().filter(|column| column.kind == Kind::Json).map(|column| json::hints(&column.exact()));
+        let list = self.columns.iter().map(|column| read(column)).chain(hints).enumerate();
+        list.map(|(index, expression)| format!("{expression} AS regent_{index}, ")).chain([last.to_owned()]).collect()
+    }
+
+    fn values(&self, row: &RawRow) -> Vec<String> {
+        let mut hints = (self.columns.len()..).map(|index| row.get(index));
+        let one = |(index, column): (usize, &&Column)| {
+            let hints = if column.kind == Kind::Json { hints.next().flatten() } else { None };
+            hints.and_then(|hints| json::rebuild(row.get(index)?, hints)).unwrap_or_else(|| value(column, row.get(index)))
+        };
+        self.columns.iter().enumerate().map(one).collect()
+    }
+
+    async fn copy_small(&self, session: &mut Session, sink: &mut Sink<'_>) -> Result<u64, EngineError> {
+        let sql = format!("SELECT {} FROM {} WHERE {} <= {CHUNK}", self.select(Column::exact, "0"), self.source, self.longest);
+        let (mut cursor, mut batch, mut count) = (session.cursor(&step(), sql)?, Batch::default(), 0);
+        while let Some(row) = cursor.next(&self.next_row()).await? {
+            batch.add(&self.insert, &self.values(&row));
+            count += 1;
+            if batch.sql.len() >= BATCH {
+                std::mem::take(&mut batch).send(sink).await?;
+            }
+        }
+        batch.send(sink).await?;
+        Ok(count)
+    }
+
+    /// Where some rows are skipped, the next one may be a whole scan away.
+    fn next_row(&self) -> Call {
+        if self.columns.iter().any(|column| column.kind == Kind::Large) { scan() } else { step() }
+    }
+
+    /// The source returns each row once per chunk. The sink collects the chunks in user variables.
+    async fn copy_large(&self, session: &mut Session, sink: &mut Sink<'_>) -> Result<(), EngineError> {
+        let (mut cursor, mut chunks) = (session.cursor(&step(), self.select_chunks())?, 0);
+        while let Some(row) = cursor.next(&scan()).await? {
+            let large =
+                |(index, column): (usize, &&Column)| Some((index, row.get(index).filter(|_| column.kind == Kind::Large)?));
+            let large: Vec<(usize, &[u8])> = self.columns.iter().enumerate().filter_map(large).collect();
+            let number: u64 = row.text("regent_chunk").parse().unwrap_or_default();
+            for (index, bytes) in &large {
+                sink.run(&format!("SET @chunk_{index}_{number} = x'{}'", hex::encode(bytes))).await?;
+            }
+            chunks += 1;
+            if row.text("regent_chunks").parse() == Ok(chunks) {
+                let mut values = self.values(&row);
+                for (index, _) in large {
+                    let variables: Vec<String> = (0..chunks).map(|number| format!("@chunk_{index}_{number}")).collect();
+                    values[index] = format!("CONCAT({})", variables.join(","));
+                }
+                sink.run(&format!("{} ({})", self.insert, values.join(","))).await?;
+                chunks = 0;
+            }
+        }
+        Ok(())
+    }
+
+    fn select_chunks(&self) -> String {
+        let Self { source, longest, .. } = self;
+        let read = |column: &Column| match column.kind {
+            Kind::Large => format!("SUBSTRING({}, regent_chunk * {CHUNK} + 1, {CHUNK})", column.exact()),
+            _ => column.exact(),
+        };
+        // 4096 chunks are 1 GiB, the largest packet.
+        let digits = (0..64).map(|digit| format!("SELECT {digit} AS n")).collect::<Vec<_>>().join(" UNION ALL ");
+        format!(
+            "SELECT {} FROM {source} STRAIGHT_JOIN (SELECT DISTINCT a.n * 64 + b.n AS regent_chunk FROM ({digits}) a, ({digits}) b) regent_numbers \
+             WHERE {longest} > {CHUNK} AND regent_chunk * {CHUNK} < {longest}",
+            self.select(read, &format!("regent_chunk, ({longest} - 1) DIV {CHUNK} + 1 AS regent_chunks"))
+        )
+    }
+}

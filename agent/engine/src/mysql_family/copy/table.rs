@@ -1,0 +1,173 @@
+//! The definition of one table, read from a server.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use super::create_table::CreateTable;
+use super::{names, qualified, rows, step};
+use crate::error::{EngineError, Fault};
+use crate::mysql_family::column::{Column, Columns, Kind};
+use crate::mysql_family::session::{Row, Session, identifier, literal};
+
+/// Engines whose rows lie in other tables or on other servers, or nowhere.
+const ELSEWHERE: [&str; 7] = ["BLACKHOLE", "CONNECT", "FEDERATED", "MRG_MYISAM", "OQGRAPH", "SPHINX", "SPIDER"];
+const PROBE: &str = "regent_probe";
+
+/// The catalog columns that are compared. Expression texts are not, because servers reformat them.
+const COMPARED: [(&str, &str); 4] = [
+    ("TABLES", "TABLE_TYPE, ENGINE, TABLE_COLLATION"),
+    (
+        "COLUMNS",
+        "COLUMN_NAME, DATA_TYPE, IS_NULLABLE, CHARACTER_MAXIMUM_LENGTH, NUMERIC_PRECISION, NUMERIC_SCALE, DATETIME_PRECISION, \
+         COLLATION_NAME, COLUMN_TYPE LIKE '% unsigned%', EXTRA LIKE '%auto_increment%', EXTRA LIKE '%INVISIBLE%'",
+    ),
+    ("STATISTICS", "INDEX_NAME, SEQ_IN_INDEX, COLUMN_NAME, NON_UNIQUE, SUB_PART"),
+    ("PARTITIONS", "PARTITION_NAME, SUBPARTITION_NAME, PARTITION_METHOD"),
+];
+
+#[derive(Clone, Debug)]
+pub(crate) struct Table {
+    pub(crate) database: String,
+    pub(crate) name: String,
+    pub(crate) storage: Storage,
+    pub(crate) create: CreateTable,
+    pub(crate) columns: Columns,
+    /// One line for each column, label, index part and partition.
+    facts: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Storage {
+    Rows,
+    Sequence,
+    /// Every restart empties it.
+    Memory,
+    /// The rows lie in other tables or on another server.
+    Elsewhere,
+}
+
+impl Storage {
+    /// From a row of `information_schema.TABLES`.
+    pub(crate) fn of(table: &Row) -> Self {
+        match table.text("ENGINE").to_ascii_uppercase().as_str() {
+            _ if table.text("TABLE_TYPE") == "SEQUENCE" => Self::Sequence,
+            "MEMORY" => Self::Memory,
+            engine if ELSEWHERE.contains(&engine) => Self::Elsewhere,
+            _ => Self::Rows,
+        }
+    }
+}
+
+impl Table {
+    /// Also makes `database` the session's default.
+    pub(crate) async fn read(session: &mut Session, database: &str, name: &str) -> Result<Self, EngineError> {
+        Self::ask(session, database, name).await.map_err(|error| error.about(format!("table {database}.{name}")))
+    }
+
+    async fn ask(session: &mut Session, database: &str, name: &str) -> Result<Self, EngineError> {
+        let named = format!("WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {}", literal(database), literal(name));
+        let create =
+            session.raw_row(&step(), &format!("USE {}; SHOW CREATE TABLE {}", identifier(database), identifier(name))).await?;
+        let about = session.row(&step(), &format!("SELECT TABLE_TYPE, ENGINE FROM information_schema.TABLES {named}")).await?;
+        let about = about.unwrap_or_default();
+        let columns =
+            session.rows(&step(), &format!("SELECT * FROM information_schema.COLUMNS {named} ORDER BY ORDINAL_POSITION")).await?;
+        let facts = COMPARED
+            .map(|(view, list)| format!("SELECT CONCAT_WS(' ', '{view}', {list}) FROM information_schema.{view} {named}"));
+        let mut table = Self {
+            database: database.to_owned(),
+            name: name.to_owned(),
+            storage: Storage::of(&about),
+            create: CreateTable::parse(&create.text(1)),
+            columns: Columns::read(about.text("TABLE_TYPE"), columns.iter()),
+            facts: names(session, &facts.join("; ")).await?.iter().map(|fact| fact.replace(" utf8_", " utf8mb3_")).collect(),
+        };
+        if table.columns.is_versioned && table.columns.all.iter().all(|column| column.kind != Kind::RowEnd) {
+            return Err(
+                step().error(Fault::Refused, "its history is versioned by transaction ID, which only a physical copy keeps")
+            );
+        }
+        for row in &columns {
+            if let Some(column) =
+                Column::read(row).filter(|column| table.may_be_misprinted(column, row.text("DATA_TYPE") == "float"))
+            {
+                match column.kind {
+                    Kind::Float => table.correct_float_default(session, &column).await?,
+                    _ => table.correct_literals(session, &column, row.text("DATA_TYPE") == "set").await?,
+                }
+            }
+            let column = row.text("COLUMN_NAME");
+            table.facts.extend(
+                table.create.labels(column).iter().enumerate().map(|(index, label)| format!("label {index} of {column} {label}")),
+            );
+        }
+        Ok(table)
+    }
+
+    /// `SHOW CREATE TABLE` rounds a FLOAT default, and prints `?` for a character outside utf8mb3.
+    fn may_be_misprinted(&mut self, column: &Column, is_float: bool) -> bool {
+        let is_lossy = |text: &str| text.contains(['?', char::REPLACEMENT_CHARACTER]);
+        let is_rounded = |text: &str| is_float && text.trim_matches('\'').parse::<f64>() != Ok(0.0);
+        self.create.labels(&column.name).iter().any(|label| is_lossy(label))
+            || self.create.literal_default(&column.name).is_some_and(|default| is_lossy(default) || is_rounded(default))
+    }
+
+    /// A table made from this one would have the rounded default too.
+    ///
+    /// In an empty table MySQL evaluates `DEFAULT` beside an aggregate, and MariaDB in a constant condition.
+    async fn correct_float_default(&mut self, session: &mut Session, column: &Column) -> Result<(), EngineError> {
+        let (value, table) = (format!("DEFAULT({}) * 1e0", identifier(&column.name)), qualified(&self.database, &self.name));
+        let sql = format!(
+            "SET @exact = NULL; SELECT {value} FROM {table} LIMIT 1; SELECT {value}, COUNT(*) FROM {table} WHERE FALSE; \
+             SELECT NULL FROM {table} WHERE (@exact := {value}) <> 0 LIMIT 1; SELECT @exact"
+        );
+        let exact = names(session, &sql).await?.into_iter().find(|value| !value.is_empty());
+        let unknown = || step().error(Fault::Refused, format!("the server does not tell the exact default of {}", column.name));
+        if let Some(default) = self.create.literal_default(&column.name) {
+            *default = literal(&exact.ok_or_else(unknown)?);
+        }
+        Ok(())
+    }
+
+    /// Reads the true labels and default from a temporary table with the same column.
+    async fn correct_literals(&mut self, session: &mut Session, column: &Column, is_set: bool) -> Result<(), EngineError> {
+        let name = identifier(&column.name);
+        let probe =
+            format!("CREATE TEMPORARY TABLE {PROBE} SELECT {name} FROM {} LIMIT 0", qualified(&self.database, &self.name));
+        let created = session.run(&step(), &format!("{probe}; INSERT INTO {PROBE} VALUES ()")).await;
+        created.map_err(|failed| failed.error.about(format!("reading column {name} exactly needs CREATE TEMPORARY TABLES")))?;
+        let is_text = !matches!(column.character_set.as_str(), "" | "binary");
+        let (value, printed) = if is_text {
+            (
+                format!("CONVERT({name} USING utf8mb4)"),
+                Column { kind: Kind::Text, character_set: "utf8mb4".to_owned(), ..column.clone() },
+            )
+        } else {
+            (name.clone(), Column { kind: Kind::Bytes, ..column.clone() })
+        };
+        let select = format!("SELECT {value} FROM {PROBE}");
+        if let Some(default) = self.create.literal_default(&column.name) {
+            *default = rows::value(&printed, session.raw_row(&step(), &select).await?.get(0));
+        }
+        for (index, label) in self.create.labels(&column.name).into_iter().enumerate() {
+            let number = if is_set { 1 << index } else { index as u64 + 1 };
+            let row = session.raw_row(&step(), &format!("UPDATE {PROBE} SET {name} = {number}; {select}")).await?;
+            *label = rows::value(&printed, row.get(0));
+        }
+        Ok(session.run(&step(), &format!("DROP TEMPORARY TABLE {PROBE}")).await?)
+    }
+
+    /// The first thing that `copy` lacks of this definition.
+    pub(super) fn difference(&self, copy: &Self) -> Option<String> {
+        let all = |table: &Self| -> BTreeSet<String> {
+            table.facts.iter().cloned().chain(table.create.constraints().map(|name| format!("constraint {name}"))).collect()
+        };
+        all(self).difference(&all(copy)).next().map(|fact| format!("it lacks \"{fact}\""))
+    }
+}
+
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "table {}.{}", self.database, self.name)
+    }
+}

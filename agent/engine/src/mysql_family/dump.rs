@@ -1,0 +1,275 @@
+//! The first copy of a MySQL or MariaDB source server that gives no files away.
+//!
+//! A job starts a server on the new directory and gives it the source's system tables, empty. The agent then copies everything else
+//! into it ([`super::copy`]).
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures_util::future::{FusedFuture as _, FutureExt as _};
+use regent_core::EngineKind;
+use regent_core::versions::Version;
+use regent_supervisor::protocol::{Ask, Done, Job, Tool};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::copy::{Program, ProgramKind, Sink, Source, Table, names, step};
+use super::session::{Call, Session, Target, identifier, literal};
+use crate::config::Secret;
+use crate::error::{EngineError, Fault, last_lines};
+use crate::host::Host;
+
+pub(crate) const DOING: &str = "copy the server outside";
+/// Questions.
+pub(crate) const ASKS: Duration = Duration::from_secs(60);
+/// For the new server to start and to get its system tables.
+const STARTS: Duration = Duration::from_secs(1800);
+/// For the whole copy. Each of its statements has a deadline of its own.
+const LONGEST: Duration = Duration::from_secs(30 * 24 * 3600);
+const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// The job's last statement. It tells the agent that the system tables are there.
+pub(crate) const READY: &str = "CREATE DATABASE regent_ready;\n";
+/// Room beside the rows themselves: redo log, undo growth. Bytes.
+const SPARE: u64 = 256 << 20;
+
+/// Tables of the database `mysql` that describe one server, or come as statements. All others come along: accounts, time zones, and those
+/// that people or a provider have made there, whose changes are in the log.
+pub(crate) const STAY_BEHIND: &str = "^((general|slow)_log.*|(gtid|help|ndb|replication|slave|spider|wsrep)_.*|(engine|server)_cost|\
+    (innodb_index|innodb_table|column|index|table)_stats|event|proc|host|transaction_registry)$";
+
+/// The versions of the member's own program and of the server outside, which says `outside`; `None` where one does not tell.
+///
+/// # Errors
+/// The one takes no dump of the other.
+pub(crate) async fn versions(
+    host: &dyn Host,
+    kind: EngineKind,
+    outside: &str,
+) -> Result<Option<(Version, Version)>, EngineError> {
+    let (tool, later) = match kind {
+        EngineKind::Mariadb => (Tool::Mariadbd, "a later one"),
+        _ => (Tool::Mysqld, "the next one"),
+    };
+    let args = ["--no-defaults", "--version"].map(str::to_owned).to_vec();
+    let timeout_ms = u64::try_from(ASKS.as_millis()).unwrap_or(u64::MAX);
+    let job = Job::Tool { tool, args, env: Vec::new(), secrets: Vec::new(), stdout: None, stdin: None, timeout_ms };
+    let said = match host.ask(Ask::Run(job), ASKS * 2).await? {
+        Done::JobDone { code: 0, tail } => tail,
+        // Whatever is wrong with it shows when it is started.
+        _ => return Ok(None),
+    };
+    let Some((own, old)) = Version::of(&said).zip(Version::of(outside)) else { return Ok(None) };
+    if own.reads_dump_of(old, kind) {
+        return Ok(Some((own, old)));
+    }
+    let (own, old) = (own.shown(kind), old.shown(kind));
+    let detail =
+        format!("the server outside is {old}, and this member's program {own}: install the same series here, or {later}");
+    Err(EngineError::new(DOING, Fault::Refused, detail))
+}
+
+/// Whether a complete copy lies there already, whose swap was interrupted when the old data were gone.
+///
+/// # Errors
+/// There is none, and no room for one of `bytes`.
+pub(crate) async fn is_there(host: &dyn Host, bytes: u64) -> Result<bool, EngineError> {
+    let free = match host.ask(Ask::Run(Job::Inspect), ASKS).await? {
+        Done::Inspected { empty: true, has_new: true, .. } => return Ok(true),
+        Done::Inspected { free_bytes, .. } => free_bytes,
+        other => return Err(EngineError::new(DOING, Fault::Tool, format!("an unexpected reply: {other:?}"))),
+    };
+    let needed = bytes + bytes / 5 + SPARE;
+    if free < needed {
+        let detail = format!("the copy needs {} MiB, {} MiB are free", needed >> 20, free >> 20);
+        return Err(EngineError::new(DOING, Fault::DiskFull, detail));
+    }
+    Ok(false)
+}
+
+/// The statement that tells where the binary log of a server of `version` ends: MySQL has another name for it from 8.2 on.
+pub(crate) fn log_status(kind: EngineKind, version: &str) -> &'static str {
+    let is_renamed = kind == EngineKind::Mysql && Version::of(version).is_some_and(|version| version >= Version(8, 2, 0));
+    if is_renamed { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" }
+}
+
+/// Bytes of all tables.
+pub(crate) async fn size(session: &mut Session, call: &Call, kind: EngineKind) -> Result<u64, EngineError> {
+    let tablespaces = if kind == EngineKind::Mariadb { "INNODB_SYS_TABLESPACES" } else { "INNODB_TABLESPACES" };
+    let sql = format!("SELECT CAST(COALESCE(SUM(FILE_SIZE), 0) AS UNSIGNED) AS bytes FROM information_schema.{tablespaces}");
+    Ok(session.row(call, &sql).await?.and_then(|row| row.number("bytes")).unwrap_or(0))
+}
+
+/// The dump program's arguments for the definitions of the system tables, without [`STAY_BEHIND`].
+pub(crate) async fn system_tables(session: &mut Session) -> Result<Vec<String>, EngineError> {
+    // MariaDB's `user` is a view.
+    let others = format!(
+        "SELECT CONCAT('--ignore-table=mysql.', TABLE_NAME) FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'mysql' \
+         AND (TABLE_TYPE = 'VIEW' OR TABLE_NAME REGEXP '{STAY_BEHIND}')"
+    );
+    let mut args = names(session, &others).await?;
+    args.extend(
+        [
+            "--no-data",
+            "--skip-lock-tables",
+            "--no-tablespaces",
+            "--skip-triggers",
+            "--routines",
+            "--events",
+            "--databases",
+            "--",
+            "mysql",
+        ]
+        .map(str::to_owned),
+    );
+    Ok(args)
+}
+
+/// An option file by which the dump program, or the client that reads the dump, gets in.
+pub(crate) fn login_file((user, password): (&str, &Secret), (host, port): (&str, u16), more: &str) -> String {
+    let quoted = |text: &str| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
+    let (user, password, host) = (quoted(user), quoted(password.reveal()), quoted(host));
+    format!(
+        "[client]\nuser={user}\npassword={password}\nhost={host}\nport={port}\nprotocol=tcp\ndefault-character-set=utf8mb4\n{more}"
+    )
+}
+
+/// Connects to the new server once the job has run [`READY`].
+pub(crate) async fn connect_when_ready(reader: &Target) -> Result<Sink<'static>, EngineError> {
+    let until = Instant::now() + STARTS;
+    loop {
+        let attempt = async {
+            let mut sink = Sink::connect(reader, None).await?;
+            sink.run("DROP DATABASE regent_ready").await.map(|()| sink)
+        };
+        match attempt.await {
+            Err(_) if Instant::now() < until => sleep(LOOK_AGAIN).await,
+            result => return result,
+        }
+    }
+}
+
+/// Copies and compares the rows of the system tables, and all databases but `left_out`, an SQL list.
+pub(crate) async fn copy_server(source: &mut Source, sink: &mut Sink<'_>, left_out: &str) -> Result<(), EngineError> {
+    let databases = format!("SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {left_out}");
+    // Sequences first, because a table may use one of another database.
+    let tables = format!(
+        "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name FROM information_schema.TABLES WHERE TABLE_TYPE NOT LIKE '%VIEW' \
+         AND (TABLE_SCHEMA NOT IN {left_out} OR TABLE_SCHEMA = 'mysql' AND TABLE_NAME NOT REGEXP '{STAY_BEHIND}') \
+         ORDER BY TABLE_SCHEMA <> 'mysql', TABLE_TYPE <> 'SEQUENCE', 1, 2"
+    );
+    let tables = source.catalog.rows(&step(), &tables).await?;
+    let mut programs = Program::read_all(&mut source.catalog, "mysql").await?;
+    // The job brings the others. A trigger must not fire while rows are copied.
+    programs.retain(|program| program.kind == ProgramKind::Trigger);
+    for database in names(&mut source.catalog, &databases).await? {
+        let options = source.database_options(&database).await?;
+        sink.run(&format!("CREATE DATABASE IF NOT EXISTS {}{options}", identifier(&database))).await?;
+        programs.extend(Program::read_all(&mut source.catalog, &database).await?);
+    }
+    let mut rows = 0;
+    for listed in &tables {
+        let table = Table::read(&mut source.catalog, listed.text("db"), listed.text("name")).await?;
+        sink.enter(&table.database).await?;
+        rows += if table.database == "mysql" {
+            sink.run(&format!("DELETE FROM {}", identifier(&table.name))).await?;
+            source.copy_rows(&table, sink).await?
+        } else {
+            source.copy_table(&table, sink).await?
+        };
+    }
+    if let Some((program, reason)) = Program::create_all(programs, sink).await?.pop() {
+        return Err(reason.about(program));
+    }
+    tracing::info!(tables = tables.len(), rows, "The copy equals the source server");
+    Ok(())
+}
+
+/// A locked account in the place of a definer.
+///
+/// `CREATE VIEW` checks the definers of what the view reads, and the server has not loaded the copied accounts by then.
+/// A stand-in lasts only in its memory, because the source's rows replace the stand-in's.
+pub(crate) struct StandIn {
+    pub(crate) account: String,
+    pub(crate) create: [String; 2],
+}
+
+/// For the definers of the source's views and routines.
+pub(crate) async fn stand_ins(source: &mut Session, left_out: &str) -> Result<Vec<StandIn>, EngineError> {
+    let definers = format!(
+        "SELECT DEFINER FROM information_schema.VIEWS WHERE TABLE_SCHEMA NOT IN {left_out} \
+         UNION SELECT DEFINER FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA NOT IN {left_out}"
+    );
+    let stand_in = |definer: &String| {
+        let (kind, account, options) = match definer.rsplit_once('@').unwrap_or((definer, "")) {
+            (role, "") => ("ROLE", literal(role), ""),
+            // The password only satisfies a validation plugin.
+            (user, host) => {
+                ("USER", format!("{}@{}", literal(user), literal(host)), "IDENTIFIED BY 'q7!Zx-4Rw#9Kd+2Vm' ACCOUNT LOCK")
+            }
+        };
+        let grant = format!("GRANT SELECT, EXECUTE, SHOW VIEW ON *.* TO {account}");
+        StandIn { create: [format!("CREATE {kind} IF NOT EXISTS {account} {options}"), grant], account }
+    };
+    Ok(names(source, &definers).await?.iter().map(stand_in).collect())
+}
+
+/// Runs `job`, whose server is `reader`, and beside it `fill`, which shuts that server down. `bytes` is the size of the source.
+pub(crate) async fn run<T>(
+    host: &dyn Host,
+    job: Job,
+    (reader, kind, bytes): (&Target, EngineKind, u64),
+    fill: impl Future<Output = Result<T, EngineError>>,
+) -> Result<T, EngineError> {
+    let job = async {
+        match host.ask(Ask::Run(job), LONGEST).await? {
+            Done::JobDone { code: 0, .. } => Ok(()),
+            Done::JobDone { code, tail } => {
+                Err(EngineError::new(DOING, Fault::Tool, format!("exit code {code}: {}", last_lines(&tail, 4))))
+            }
+            other => Err(EngineError::new(DOING, Fault::Tool, format!("an unexpected reply: {other:?}"))),
+        }
+    };
+    let mut job = std::pin::pin!(job.fuse());
+    let result = tokio::select! {
+    both = futures_util::future::try_join(&mut job, fill) => both.map(|((), filled)| filled),
+    never = report(host, reader, kind, bytes) => match never {},
+    };
+    if !job.is_terminated() {
+        let _cancelled = host.ask(Ask::CancelJob, ASKS).await;
+        let _ended = timeout(ASKS, job).await;
+    }
+    result.map_err(|error| EngineError { doing: DOING, ..error })
+}
+
+async fn report(host: &dyn Host, reader: &Target, kind: EngineKind, whole: u64) -> Infallible {
+    let mut last = 0;
+    loop {
+        sleep(LOOK_AGAIN * 10).await;
+        let call = Call::new(DOING, ASKS);
+        // It may be busy, or not be there yet.
+        let Ok(mut session) = reader.connect(&call).await else { continue };
+        let bytes = size(&mut session, &call, kind).await.unwrap_or(last);
+        if std::mem::replace(&mut last, bytes) != bytes {
+            host.progress(share(bytes, whole).min(0.98), &format!("{} of about {} MiB copied", bytes >> 20, whole >> 20));
+        }
+    }
+}
+
+/// 0..=1.
+#[expect(clippy::cast_precision_loss, reason = "a share for people")]
+pub(crate) fn share(copied: u64, whole: u64) -> f64 {
+    if whole == 0 { 0.0 } else { (copied as f64 / whole as f64).min(1.0) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_stays_one_word() {
+        let text = login_file(("mover", &Secret::new("a\"b\\c#d")), ("old", 3306), "ssl-mode=REQUIRED\n");
+        assert!(
+            text.contains("\npassword=\"a\\\"b\\\\c#d\"\nhost=\"old\"\n") && text.ends_with("\nssl-mode=REQUIRED\n"),
+            "{text}"
+        );
+    }
+}

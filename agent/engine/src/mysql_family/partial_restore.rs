@@ -1,0 +1,177 @@
+//! Partial restore for MySQL and MariaDB ([`crate::partial_restore`]).
+//!
+//! ```text
+//!   temporary server ── copy, compare ──► database regent_restore ── RENAME TABLE ──► target ◄── routines, views, triggers, events
+//! ```
+
+mod plan;
+mod primary;
+
+use async_trait::async_trait;
+use plan::Plan;
+pub(crate) use primary::account;
+use primary::{Created, Primary};
+use regent_core::EngineKind;
+use tokio::sync::Mutex;
+
+use super::copy::{Program, ProgramKind, Sink, Source, Storage, names, qualified, step};
+use super::session::{Target, identifier, literal};
+use super::{copy, events};
+use crate::config::Config;
+use crate::error::{EngineError, Fault};
+use crate::host::Host;
+use crate::partial_restore::{Destination, Part, PartialRestore, Report, STAGING, Script, missing};
+
+const DOING: &str = "restore";
+
+pub(crate) struct Restorer {
+    kind: EngineKind,
+    own: Target,
+    created: Mutex<Created>,
+}
+
+pub(crate) fn admin(kind: EngineKind, config: &Config) -> Target {
+    let target = Target::new("127.0.0.1", config.admin_port, "regent", &config.admin_password);
+    if kind == EngineKind::Mariadb { target.without_tls() } else { target }
+}
+
+#[async_trait]
+impl PartialRestore for Restorer {
+    async fn check_free(&self, part: &Part, into: &str) -> Result<(), EngineError> {
+        Primary::connect(self.kind, &self.own).await?.check_free(part, into).await
+    }
+
+    async fn find(&self, part: &Part) -> Result<u64, EngineError> {
+        let mut session = self.own.connect(&step()).await?;
+        session.run(&step(), "SET GLOBAL read_only = OFF, GLOBAL max_allowed_packet = 1073741824").await?;
+        let databases = names(&mut session, "SHOW DATABASES").await?;
+        if !databases.contains(&part.database) {
+            return Err(missing(DOING, &Part { table: None, ..part.clone() }, &databases));
+        }
+        let mut from = format!("FROM information_schema.TABLES WHERE TABLE_SCHEMA = {}", literal(&part.database));
+        if let Some(table) = &part.table {
+            let tables = names(&mut session, &format!("SELECT TABLE_NAME {from} ORDER BY 1")).await?;
+            if !tables.contains(table) {
+                return Err(missing(DOING, part, &tables));
+            }
+            from += &format!(" AND TABLE_NAME = {}", literal(table));
+        }
+        Ok(names(&mut session, &format!("SELECT SUM(DATA_LENGTH + INDEX_LENGTH) {from}")).await?.concat().parse().unwrap_or(0))
+    }
+
+    async fn restore(
+        &self,
+        _host: &dyn Host,
+        part: &Part,
+        into: &str,
+        to: Destination<'_>,
+        hold_events: bool,
+    ) -> Result<Report, EngineError> {
+        let mut source = Source::connect(&self.own.clone().silent()).await?;
+        // Only a database under its own name has its events.
+        let notes = match part.table.is_none() && into == part.database {
+            true => {
+                events::of_database(&mut self.own.clone().silent().connect(&step()).await?, &step(), into, hold_events).await?
+            }
+            false => Vec::new(),
+        };
+        source.begin(&step()).await?;
+        let mut plan = Plan::read(&mut source, part, into).await?;
+        match to {
+            Destination::File(script) => self.rehearse(&mut source, &mut plan, Some(script)).await?,
+            Destination::Primary(to) => {
+                let mut primary = Primary::connect(self.kind, &admin(self.kind, to.config)).await?;
+                primary.check_free(part, into).await?;
+                primary.check_dependents(&mut plan).await?;
+                match to.dry_run {
+                    true => self.rehearse(&mut source, &mut plan, None).await?,
+                    false => self.load(&mut source, &mut plan, primary, to.config).await?,
+                }
+            }
+        }
+        Ok(Report { notes, ..plan.report })
+    }
+
+    async fn clean_up(&self, primary: &Config) -> Result<(), EngineError> {
+        let created = std::mem::take(&mut *self.created.lock().await);
+        Primary::connect(self.kind, &admin(self.kind, primary)).await?.remove(&created).await
+    }
+}
+
+impl Restorer {
+    pub(crate) fn new(kind: EngineKind, config: &Config) -> Self {
+        Self { kind, own: admin(kind, config), created: Mutex::default() }
+    }
+
+    /// Loads the tables into the temporary server itself, which proves that the statements give the same rows.
+    async fn rehearse(&self, source: &mut Source, plan: &mut Plan, script: Option<Script<'_>>) -> Result<(), EngineError> {
+        // A sequence outlives its table, and must not be set back.
+        let omits_sequences = script.is_some() && !plan.is_copy() && plan.part.table.is_some() && plan.report.tables > 0;
+        if omits_sequences {
+            plan.report.shared.append(&mut plan.report.also_restored);
+        }
+        let mut sink = Sink::connect(&self.own.clone().silent(), script).await?;
+        sink.session.run(&step(), &plan.create_staging()).await?;
+        sink.enter(STAGING).await?;
+        for table in &plan.tables {
+            if omits_sequences && table.storage == Storage::Sequence {
+                sink.session.run(&step(), &table.create.to_string()).await?;
+                continue;
+            }
+            if plan.part.table.is_none() {
+                sink.record(&format!("DROP TABLE IF EXISTS {}", identifier(&table.name))).await?;
+            }
+            plan.report.rows += source.copy_table(table, &mut sink).await?;
+        }
+        for program in &plan.programs {
+            sink.record(&program.script()).await?;
+        }
+        Ok(())
+    }
+
+    async fn load(&self, source: &mut Source, plan: &mut Plan, mut primary: Primary, config: &Config) -> Result<(), EngineError> {
+        let mut created = self.created.lock().await;
+        let mut sink = Sink::connect(&primary.loader(config, &plan.into).await?, None).await?;
+        sink.run(&plan.create_staging()).await?;
+        plan.bind_to_target();
+        let (existing, mut renames) = (copy::tables(&mut sink.session, &plan.into).await?, Vec::new());
+        for table in &plan.tables {
+            let name = qualified(&plan.into, &table.name);
+            if table.storage != Storage::Sequence {
+                sink.enter(STAGING).await?;
+                plan.report.rows += source.copy_table(table, &mut sink).await?;
+                renames.push(format!("{} TO {name}", qualified(STAGING, &table.name)));
+            } else if !existing.contains(&table.name) {
+                // A column default does not follow a renamed sequence.
+                created.enter_target(&mut sink, plan).await?;
+                sink.run(&table.create.to_string()).await?;
+                created.tables.push(name);
+                source.copy_rows(table, &mut sink).await?;
+            }
+        }
+        created.enter_target(&mut sink, plan).await?;
+        if !renames.is_empty() {
+            sink.run(&format!("RENAME TABLE {}", renames.join(", "))).await?;
+        }
+        // Clients may write to the tables from here on, so nothing drops them any more.
+        let is_new = std::mem::take(&mut *created).database.is_some();
+        let finished = async {
+            create_programs(plan, &mut sink).await?;
+            for table in plan.tables.iter().filter(|_| plan.is_copy()) {
+                primary.copy_read_grants(table, &plan.into).await?;
+            }
+            if is_new && plan.is_copy() { primary.copy_grants(&plan.part.database, &plan.into).await } else { Ok(()) }
+        };
+        finished.await.map_err(|error| error.about("the tables are restored and verified, but a later step failed"))
+    }
+}
+
+async fn create_programs(plan: &mut Plan, sink: &mut Sink<'_>) -> Result<(), EngineError> {
+    let mut failed = Vec::new();
+    for (program, reason) in Program::create_all(std::mem::take(&mut plan.programs), sink).await? {
+        // What a view reads may be gone.
+        let is_optional = program.kind == ProgramKind::View && plan.part.table.is_none() && reason.fault != Fault::ReadOnly;
+        if is_optional { &mut plan.report.left_out } else { &mut failed }.push(reason.about(program).detail);
+    }
+    if failed.is_empty() { Ok(()) } else { Err(EngineError::new(DOING, Fault::Server, failed.join("; "))) }
+}

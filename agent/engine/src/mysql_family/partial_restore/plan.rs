@@ -1,0 +1,149 @@
+//! Which objects a partial restore copies, and which it leaves out.
+
+use crate::error::{EngineError, Fault};
+use crate::mysql_family::copy::{Program, ProgramKind, Source, Storage, Table};
+use crate::mysql_family::{copy, tokens};
+use crate::partial_restore::{Part, Report, STAGING};
+
+pub(super) struct Plan {
+    pub(super) part: Part,
+    pub(super) into: String,
+    /// Of `CREATE DATABASE`.
+    pub(super) options: String,
+    /// Sequences first.
+    pub(super) tables: Vec<Table>,
+    pub(super) programs: Vec<Program>,
+    /// Views that read the one table that is restored.
+    pub(super) dependent_views: Vec<Program>,
+    pub(super) report: Report,
+}
+
+impl Plan {
+    pub(super) async fn read(source: &mut Source, part: &Part, into: &str) -> Result<Self, EngineError> {
+        let options = source.database_options(&part.database).await?;
+        let (tables, programs, dependent_views, report) = Default::default();
+        let mut plan = Self { part: part.clone(), into: into.to_owned(), options, tables, programs, dependent_views, report };
+        let mut sequences = Vec::new();
+        for name in copy::tables(&mut source.catalog, &part.database).await? {
+            if part.table.as_ref().is_none_or(|table| *table == name) {
+                sequences.extend(plan.add_table(Table::read(&mut source.catalog, &part.database, &name).await?));
+            }
+        }
+        for name in sequences {
+            if plan.tables.iter().all(|table| table.name != name) {
+                plan.tables.insert(0, Table::read(&mut source.catalog, &part.database, &name).await?);
+                plan.report.also_restored.push(format!("sequence {name}"));
+            }
+        }
+        let programs = Program::read_all(&mut source.catalog, &part.database).await?;
+        let columns = plan.columns_of_namesake(&programs);
+        programs.into_iter().for_each(|program| plan.add_program(program, &columns));
+        if part.table.is_some() && plan.tables.is_empty() && plan.programs.is_empty() {
+            return Err(EngineError::new(
+                super::DOING,
+                Fault::Refused,
+                format!("cannot copy {}", plan.report.left_out.join("; ")),
+            ));
+        }
+        plan.order_views();
+        Ok(plan)
+    }
+
+    /// Whether the part gets another name than it had.
+    pub(super) fn is_copy(&self) -> bool {
+        self.into != self.part.database
+    }
+
+    pub(super) fn create_staging(&self) -> String {
+        format!("DROP DATABASE IF EXISTS {STAGING}; CREATE DATABASE {STAGING}{}", self.options)
+    }
+
+    /// Returns the sequences of its own database that the table uses. Their names lose their qualifier.
+    fn add_table(&mut self, mut table: Table) -> Vec<String> {
+        let (is_copy, Report { left_out, shared, .. }) = (self.is_copy(), &mut self.report);
+        match table.storage {
+            Storage::Elsewhere if is_copy => {
+                left_out.push(format!("{table}: its engine would write to the same rows as the original"));
+                return Vec::new();
+            }
+            Storage::Memory => left_out.push(format!("the rows of {table}: no backup has those of a MEMORY table")),
+            _ => {}
+        }
+        let removed =
+            table.create.edit_foreign_keys(|parent| !is_copy || (self.part.table.is_none() && parent.database.is_none()));
+        left_out.extend(removed.iter().map(|key| format!("foreign key {key} of {table}: it would bind the copy to live data")));
+        let mut sequences = Vec::new();
+        table.create.edit_sequences(|sequence| {
+            sequence.database.take_if(|database| *database == self.part.database);
+            match &sequence.database {
+                Some(other) => shared.push(format!("sequence {other}.{}", sequence.name)),
+                None => sequences.push(sequence.name.clone()),
+            }
+        });
+        self.report.tables += usize::from(table.storage != Storage::Sequence);
+        self.tables.push(table);
+        sequences
+    }
+
+    /// The columns of a table that is named like its database, unless an object's name could be meant as well.
+    fn columns_of_namesake(&self, programs: &[Program]) -> Vec<String> {
+        let objects = self.tables.iter().map(|table| &table.name).chain(programs.iter().map(|program| &program.name));
+        let objects: Vec<String> = objects.map(|name| name.to_lowercase()).collect();
+        let is_object = |column: &String| objects.iter().any(|name| name == column || tokens::split(name)[0] == column);
+        let columns = self
+            .tables
+            .iter()
+            .filter(|table| table.name.eq_ignore_ascii_case(&table.database))
+            .flat_map(|table| &table.columns.all);
+        columns.map(|column| column.name.to_lowercase()).filter(|column| !is_object(column)).collect()
+    }
+
+    fn add_program(&mut self, mut program: Program, namesake_columns: &[String]) {
+        if let Some(table) = &self.part.table {
+            // The database's collation is not this restore's to change.
+            program.collations = None;
+            match program.kind {
+                ProgramKind::Trigger if program.table == *table => {}
+                ProgramKind::View if program.name == *table && self.is_copy() => {
+                    return self.report.left_out.push(format!("{program} without its tables: restore the whole database"));
+                }
+                ProgramKind::View if program.name == *table => {}
+                ProgramKind::View if program.uses(table) && !self.is_copy() => return self.dependent_views.push(program),
+                _ => return,
+            }
+        }
+        if self.is_copy() && matches!(program.kind, ProgramKind::Trigger | ProgramKind::Event) {
+            self.report.left_out.push(format!("{program}: it could write to live data"));
+        } else if self.is_copy() && program.names_its_database(namesake_columns) {
+            self.report.left_out.push(format!("{program}: its text has \"{}.\", which may reach the original", program.database));
+        } else {
+            program.as_on_primary();
+            self.programs.push(program);
+        }
+    }
+
+    /// Puts each view after those that it reads, because a file is loaded in one pass.
+    fn order_views(&mut self) {
+        let mut views: Vec<Program> = self.programs.extract_if(.., |program| program.kind == ProgramKind::View).collect();
+        while !views.is_empty() {
+            let is_ready = |view: &Program| views.iter().all(|other| other.name == view.name || !view.uses(&other.name));
+            let next = views.iter().position(is_ready).unwrap_or(0);
+            self.programs.push(views.remove(next));
+        }
+    }
+
+    /// Qualifies each name that must not resolve to the staging database.
+    pub(super) fn bind_to_target(&mut self) {
+        let staged: Vec<String> = self.tables.iter().map(|table| table.name.clone()).collect();
+        for table in &mut self.tables {
+            table.create.edit_sequences(|sequence| _ = sequence.database.get_or_insert_with(|| self.into.clone()));
+            table.create.edit_foreign_keys(|parent| {
+                if !staged.contains(&parent.name) {
+                    parent.database.get_or_insert_with(|| self.into.clone());
+                }
+                true
+            });
+        }
+        self.programs.iter_mut().for_each(|program| program.database.clone_from(&self.into));
+    }
+}

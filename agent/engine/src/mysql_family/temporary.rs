@@ -1,0 +1,107 @@
+//! What MySQL and MariaDB have in common as servers of one's own ([`crate::temporary`]).
+
+use regent_core::EngineKind;
+use regent_supervisor::protocol::Start;
+
+use super::copy::Storage;
+use super::session::{Call, Session, identifier};
+use super::{events, external_files};
+use crate::config::Config;
+use crate::error::{EngineError, Fault};
+use crate::host::Host;
+use crate::temporary::Handover;
+
+/// All tables with rows of their own.
+const TABLES: &str = "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name, ENGINE FROM information_schema.TABLES \
+     WHERE TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') AND TABLE_SCHEMA NOT IN ('information_schema', 'performance_schema')";
+
+/// What [`try_out`] makes.
+const TRIAL: &str = "regent_trial";
+
+/// For a server whose work counts only when all is done: it need not be durable step by step, and a clean stop writes everything.
+const QUICK: [&str; 3] = ["--sync-binlog=0", "--innodb-flush-log-at-trx-commit=0", "--sync-relay-log=0"];
+
+/// The server's number in a replay: no transaction that it is given may look like one of its own.
+const NOBODY: u32 = u32::MAX;
+
+/// Reads every row of every table, large values too: how many tables.
+pub(crate) async fn read_all(sql: &mut Session, call: &Call) -> Result<u64, EngineError> {
+    let mut tables = sql.rows(call, TABLES).await?;
+    tables.retain(|table| Storage::of(table) != Storage::Elsewhere);
+    for table in &tables {
+        let name = format!("{}.{}", identifier(table.text("db")), identifier(table.text("name")));
+        let rows = sql.rows(call, &format!("CHECKSUM TABLE {name} EXTENDED; SHOW WARNINGS")).await?;
+        if rows.first().is_none_or(|row| row.optional("Checksum").is_none()) {
+            let why = rows.iter().find(|row| row.has("Message")).map_or("no reason is given", |row| row.text("Message"));
+            return Err(call.error(Fault::Server, format!("table {name} cannot be read: {why}")));
+        }
+    }
+    Ok(tables.len() as u64)
+}
+
+/// Makes a table, writes, reads what it wrote, and drops it. Scheduled events stay off.
+pub(crate) async fn try_out(sql: &mut Session, call: &Call, open: &str) -> Result<(), EngineError> {
+    let batch = format!(
+        "{open}; DROP DATABASE IF EXISTS {TRIAL}; CREATE DATABASE {TRIAL}; \
+         CREATE TABLE {TRIAL}.t (n INT PRIMARY KEY) ENGINE=InnoDB; INSERT INTO {TRIAL}.t VALUES (1), (20), (300); \
+         SELECT SUM(n) AS sum FROM {TRIAL}.t"
+    );
+    let read = sql.rows(call, &batch).await?.last().and_then(|row| row.number("sum"));
+    if read != Some(321) {
+        return Err(call.error(Fault::Server, format!("what was written reads {read:?}")));
+    }
+    Ok(sql.run(call, &format!("DROP DATABASE {TRIAL}")).await?)
+}
+
+/// The users' MEMORY tables.
+pub(crate) async fn memory_tables(sql: &mut Session, call: &Call) -> Result<Vec<String>, EngineError> {
+    let tables = sql.rows(call, &format!("{TABLES} AND ENGINE = 'MEMORY'")).await?;
+    Ok(tables.iter().map(|table| format!("{}.{}", table.text("db"), table.text("name"))).collect())
+}
+
+/// See [`crate::TemporaryOps::hand_over`]. The session must write no binlog.
+pub(crate) async fn hand_over(
+    sql: &mut Session,
+    call: &Call,
+    handover: &Handover,
+    kind: EngineKind,
+) -> Result<Vec<String>, EngineError> {
+    let mut notes = Vec::new();
+    for row in
+        sql.rows(call, if kind == EngineKind::Mysql { "XA RECOVER CONVERT XID" } else { "XA RECOVER FORMAT = 'SQL'" }).await?
+    {
+        let length = usize::try_from(row.number("gtrid_length").unwrap_or(0) * 2).unwrap_or(0);
+        let xid = match row.text("data").strip_prefix("0x").and_then(|hex| hex.split_at_checked(length)) {
+            Some((global, branch)) => format!("X'{global}',X'{branch}',{}", row.text("formatID")),
+            None => row.text("data").to_owned(),
+        };
+        notes.push(format!("a prepared XA transaction holds its locks. End it: XA COMMIT {xid} or XA ROLLBACK {xid}"));
+    }
+    notes.extend(
+        memory_tables(sql, call).await?.iter().map(|table| format!("{table} is a MEMORY table, so its rows are not restored")),
+    );
+    notes.extend(events::hand_over(sql, call, handover).await?);
+    Ok(notes)
+}
+
+/// See [`crate::TemporaryOps::place`].
+pub(crate) async fn place(host: &dyn Host, config: &Config, only_look: bool) -> Result<(), EngineError> {
+    const DOING: &str = "bring logs to their own directories";
+    if only_look { external_files::look(host, config, DOING).await } else { external_files::place(host, config, DOING).await }
+}
+
+/// See [`crate::Replayed::work`]. Newer servers of MariaDB count the pages that a transaction has read only at its end.
+pub(crate) async fn work(sql: &mut Session, call: &Call) -> Result<u64, EngineError> {
+    let counters = "SHOW GLOBAL STATUS WHERE Variable_name IN \
+         ('Innodb_buffer_pool_read_requests', 'Innodb_data_read', 'Innodb_data_written', 'Innodb_lsn_current')";
+    Ok(sql.rows(call, counters).await?.iter().filter_map(|row| row.number("Value")).fold(0, u64::wrapping_add))
+}
+
+/// A start for a replay of relay logs.
+pub(crate) fn replay(mut start: Start) -> Start {
+    start.args.extend(QUICK.map(str::to_owned));
+    start.args.push(format!("--server-id={NOBODY}"));
+    // Reading a relay log fails at an event that is larger.
+    start.args.push("--max-allowed-packet=1073741824".to_owned());
+    start
+}

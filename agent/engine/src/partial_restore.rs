@@ -1,0 +1,208 @@
+//! Partial restore: one database or table is copied from a temporary server into the primary, or into a file.
+//!
+//! The copy is loaded where no client sees it, compared with its source, and only then given its name. A demotion stops the load as
+//! it stops any client.
+
+use std::fmt;
+use std::path::Path;
+
+use async_trait::async_trait;
+use regent_core::EngineKind;
+use tokio::io::{AsyncWrite, AsyncWriteExt as _};
+
+use crate::config::Config;
+use crate::error::{EngineError, Fault};
+use crate::host::Host;
+
+/// The named pipe that the caller creates in the run directory of each [`Host`].
+pub const FIFO: &str = "part.fifo";
+/// The database that holds a copy until it has been compared.
+pub const STAGING: &str = "regent_restore";
+/// How many names a refusal suggests.
+const SUGGESTED: usize = 20;
+
+/// What is taken.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Part {
+    /// Its database.
+    pub database: String,
+    /// PostgreSQL: the table's schema. Empty elsewhere.
+    pub schema: String,
+    /// `None`: the whole database.
+    pub table: Option<String>,
+}
+
+/// Where a part is restored to.
+pub enum Destination<'a> {
+    /// SQL in a file.
+    File(Script<'a>),
+    /// The running primary.
+    Primary(Primary<'a>),
+}
+
+/// The primary on this member.
+pub struct Primary<'a> {
+    /// How it is reached.
+    pub config: &'a Config,
+    /// A supervisor for the client program that loads the copy.
+    pub loader: &'a dyn Host,
+    /// That supervisor's run directory.
+    pub loader_dir: &'a Path,
+    /// Only read the primary.
+    pub dry_run: bool,
+}
+
+/// A stream of SQL.
+pub struct Script<'a>(pub &'a mut (dyn AsyncWrite + Send + Sync + Unpin));
+
+/// What a partial restore copied.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// Number of tables.
+    pub tables: usize,
+    /// Number of rows.
+    pub rows: u64,
+    /// Objects that the part depends on, and that were restored with it.
+    pub also_restored: Vec<String>,
+    /// Live objects that the copy uses.
+    pub shared: Vec<String>,
+    /// What belongs to the part or depends on it, and was not restored.
+    pub left_out: Vec<String>,
+    /// The scheduled events that would run, and what became of each.
+    pub notes: Vec<String>,
+}
+
+/// The steps of a partial restore. `into` names a database, or the schema of a PostgreSQL table.
+#[async_trait]
+pub trait PartialRestore: Send + Sync {
+    /// On the primary: checks that the name is free. Changes nothing.
+    ///
+    /// # Errors
+    /// [`Fault::Refused`]: it is taken.
+    async fn check_free(&self, part: &Part, into: &str) -> Result<(), EngineError>;
+
+    /// On the temporary server: makes it writable, and returns the size of the part in bytes.
+    ///
+    /// # Errors
+    /// [`Fault::Refused`]: the part did not exist at the recovery target.
+    async fn find(&self, part: &Part) -> Result<u64, EngineError>;
+
+    /// On the temporary server: copies the part, and compares the copy. The server is of no other use afterwards.
+    ///
+    /// # Errors
+    /// An object cannot be copied, or its copy differs. The error names it.
+    async fn restore(
+        &self,
+        host: &dyn Host,
+        part: &Part,
+        into: &str,
+        to: Destination<'_>,
+        hold_events: bool,
+    ) -> Result<Report, EngineError>;
+
+    /// Removes from the primary what [`PartialRestore::restore`] needed there, also after it failed or was cancelled.
+    ///
+    /// # Errors
+    /// The server is unreachable, or no longer the primary.
+    async fn clean_up(&self, primary: &Config) -> Result<(), EngineError>;
+}
+
+impl Script<'_> {
+    pub(crate) async fn write(&mut self, sql: impl AsRef<[u8]> + Send) -> Result<(), EngineError> {
+        self.0.write_all(sql.as_ref()).await.map_err(|error| EngineError::new("write the SQL", Fault::Tool, error.to_string()))
+    }
+}
+
+// === impl Part ===
+
+impl Part {
+    /// `shop`, `shop.orders`; PostgreSQL also `shop.sales.orders`, and `public` where no schema is said. Names may be SQL-quoted.
+    ///
+    /// # Errors
+    /// What is wrong with it, with an example.
+    pub fn read(engine: EngineKind, text: &str) -> Result<Self, String> {
+        let invalid = || format!("'{text}' names no database and no table: say, for example, shop or shop.orders");
+        let names = split_names(text).ok_or_else(invalid)?;
+        let (database, schema, table) = match (engine, names.as_slice()) {
+            (_, [database]) => (database, "", None),
+            (EngineKind::Postgres, [database, table]) => (database, "public", Some(table)),
+            (EngineKind::Postgres, [database, schema, table]) => (database, schema.as_str(), Some(table)),
+            (_, [database, table]) => (database, "", Some(table)),
+            _ => return Err(invalid()),
+        };
+        Ok(Self { database: database.clone(), schema: schema.to_owned(), table: table.cloned() })
+    }
+
+    /// Where it was: a database, or the schema of a table of PostgreSQL's.
+    #[must_use]
+    pub fn home(&self) -> &str {
+        if self.schema.is_empty() { &self.database } else { &self.schema }
+    }
+
+    /// Where a copy goes if nothing else is said.
+    #[must_use]
+    pub fn beside(&self) -> String {
+        format!("{}_restored", self.home())
+    }
+}
+
+impl fmt::Display for Part {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = [Some(&self.database), Some(&self.schema).filter(|schema| !schema.is_empty()), self.table.as_ref()];
+        f.write_str(&names.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join("."))
+    }
+}
+
+/// Splits a qualified name. A part in double quotes or backticks may hold any character, with its quote doubled.
+#[must_use]
+pub fn split_names(text: &str) -> Option<Vec<String>> {
+    let (mut chars, mut names) = (text.chars().peekable(), Vec::new());
+    loop {
+        let mut name = String::new();
+        if let Some(quote) = chars.next_if(|c| matches!(c, '"' | '`')) {
+            while let Some(c) = Some(chars.next()?).filter(|c| *c != quote || chars.next_if_eq(&quote).is_some()) {
+                name.push(c);
+            }
+        } else if chars.peek() != Some(&'-') {
+            name.extend(std::iter::from_fn(|| chars.next_if(|c| !matches!(c, '.' | '"' | '`'))));
+        }
+        names.push(Some(name).filter(|name| !name.is_empty() && !name.contains(['\0', '\n']))?);
+        match chars.next() {
+            Some('.') => {}
+            Some(_) => return None,
+            None => return Some(names),
+        }
+    }
+}
+
+pub(crate) fn missing(doing: &'static str, part: &Part, there: &[String]) -> EngineError {
+    let (what, place) = match &part.table {
+        Some(_) => ("table", "; its database had"),
+        None => ("database", "; there were"),
+    };
+    let listed =
+        if there.is_empty() { String::new() } else { format!("{place}: {}", there[..there.len().min(SUGGESTED)].join(", ")) };
+    EngineError::new(doing, Fault::Refused, format!("there was no {what} {part} at that instant{listed}"))
+}
+
+pub(crate) fn taken(doing: &'static str, what: &str) -> EngineError {
+    EngineError::new(doing, Fault::Refused, format!("there is {what} already: name another by --as, or rename that one first"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tables_are_named_as_people_of_each_engine_name_them() {
+        let read = |engine, text: &str| Part::read(engine, text).map(|part| (part.to_string(), part.beside()));
+        let both = |one: &str, other: &str| Ok((one.to_owned(), other.to_owned()));
+        assert_eq!(read(EngineKind::Mysql, "shop.orders"), both("shop.orders", "shop_restored"));
+        assert_eq!(read(EngineKind::Postgres, "shop.orders"), both("shop.public.orders", "public_restored"));
+        assert_eq!(read(EngineKind::Postgres, "shop"), both("shop", "shop_restored"));
+        assert_eq!(split_names(r#"Shop."a.""b".`c``d`"#).expect("names"), ["Shop", "a.\"b", "c`d"]);
+        for wrong in ["", "a.\"b", "`a`b", "a.b.c", ".orders", "--all.x"] {
+            assert!(read(EngineKind::Mariadb, wrong).is_err_and(|why| why.contains("shop.orders")), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! The plan for a whole database.
+
+use super::script::{Plan, Step};
+use super::{DOING, LONG, check_roles, names};
+use crate::error::EngineError;
+use crate::partial_restore::STAGING;
+use crate::postgres::session::{Call, identifier, literal};
+use crate::postgres::{Postgres, compare};
+
+const LEFT_OUT: &str = "\
+    SELECT format('publication %I', pubname) AS name FROM pg_publication \
+    UNION ALL SELECT format('subscription %I', subname) FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE datname = current_database() \
+    UNION ALL SELECT format('the stored rows of materialized view %s: it is refreshed instead', oid::regclass) FROM pg_class \
+        WHERE relkind = 'm' AND relispopulated";
+const SHARED: &str = "SELECT format('foreign server %I', srvname) AS name FROM pg_foreign_server";
+const ROLES: &str = "SELECT DISTINCT pg_get_userbyid(refobjid) AS name FROM pg_shdepend, pg_database d WHERE datname = current_database() \
+    AND refclassid = 'pg_authid'::regclass AND (dbid = d.oid OR (classid, objid) = (d.tableoid, d.oid))";
+
+pub(super) async fn plan(source: &Postgres, live: Option<&Postgres>, database: &str, into: &str) -> Result<Plan, EngineError> {
+    let name = if live.is_some() { STAGING } else { into };
+    // A template could not be dropped after a failed load.
+    let flag = format!("SELECT datistemplate::text AS name FROM pg_database WHERE datname = {}", literal(database));
+    let is_template = source.ask_in(database, &flag).await?.concat();
+    if name != database {
+        rename(source, database, name, live.is_some()).await?;
+    }
+    let (target, mut plan) = (source.quietly_in(name), Plan::of(name));
+    let mut session = target.connect(Call::new(DOING, LONG)).await?;
+    check_roles(live, names(&mut session, ROLES).await?).await?;
+    plan.report.left_out = names(&mut session, LEFT_OUT).await?;
+    plan.report.shared = names(&mut session, SHARED).await?;
+    plan.steps.push(Step::Dump(vec!["--create".to_owned()]));
+    plan.check_rows(&mut session, "true", Some(compare::large_objects())).await?;
+    if live.is_some() {
+        plan.check_definitions(&mut session, "true").await?;
+        plan.steps.push(Step::Sql(format!(
+            "\\connect postgres\nSET client_encoding = 'UTF8';\nALTER DATABASE {STAGING} RENAME TO {0};\nALTER DATABASE {0} IS_TEMPLATE {is_template};\n",
+            identifier(into)
+        )));
+    }
+    Ok(plan)
+}
+
+async fn rename(source: &Postgres, database: &str, name: &str, is_staged: bool) -> Result<(), EngineError> {
+    let other = if database == "postgres" { "template1" } else { "postgres" };
+    let statements = [
+        // The backup may hold an earlier copy.
+        format!("DROP DATABASE IF EXISTS {}", identifier(name)),
+        format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = {}", literal(database)),
+        format!("ALTER DATABASE {} RENAME TO {}", identifier(database), identifier(name)),
+    ];
+    for statement in statements.into_iter().chain(is_staged.then(|| format!("ALTER DATABASE {STAGING} IS_TEMPLATE false"))) {
+        source.ask_in(other, &statement).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,112 @@
+//! The objects of a database and their dependencies, as `pg_depend` has them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::error::EngineError;
+use crate::postgres::session::{Lease, Row};
+
+/// The OID of a catalog, and of a row in it.
+pub(super) type Id = (u32, u32);
+pub(super) type Ids = BTreeSet<Id>;
+
+const OBJECTS: &str = "SELECT classid, objid, type, identity FROM (SELECT classid, objid FROM pg_depend WHERE objid >= 16384 \
+    UNION SELECT tableoid, oid FROM pg_namespace UNION SELECT tableoid, oid FROM pg_extension) o, pg_identify_object(classid, objid, 0)";
+const EDGES: &str = "SELECT DISTINCT classid, objid, refclassid, refobjid, deptype FROM pg_depend WHERE objid >= 16384";
+
+/// An object by a name that means the same on another server.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Object {
+    pub(super) kind: String,
+    pub(super) identity: String,
+}
+
+#[derive(Default)]
+pub(super) struct Graph {
+    pub(super) objects: BTreeMap<Id, Object>,
+    /// What each object refers to, with the `deptype`.
+    uses: BTreeMap<Id, Vec<(Id, char)>>,
+    used_by: BTreeMap<Id, Vec<(Id, char)>>,
+}
+
+pub(super) fn id(row: &Row, prefix: &str) -> Id {
+    ["classid", "objid"].map(|column| row.parse(&format!("{prefix}{column}")).unwrap_or(0)).into()
+}
+
+/// Takes no lock on any table.
+pub(super) async fn objects(session: &mut Lease<'_>) -> Result<BTreeMap<Id, Object>, EngineError> {
+    let object =
+        |row: &Row| (id(row, ""), Object { kind: row.text("type").to_owned(), identity: row.text("identity").to_owned() });
+    Ok(session.rows(OBJECTS).await?.iter().map(object).collect())
+}
+
+impl Object {
+    /// Whether it has rows, so that restoring it as a mere dependency would give an empty shell.
+    pub(super) fn has_rows(&self) -> bool {
+        matches!(self.kind.as_str(), "table" | "materialized view")
+    }
+}
+
+impl std::fmt::Display for Object {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", self.kind, self.identity)
+    }
+}
+
+impl Graph {
+    pub(super) async fn read(session: &mut Lease<'_>) -> Result<Self, EngineError> {
+        let mut graph = Self { objects: objects(session).await?, ..Self::default() };
+        for row in session.rows(EDGES).await? {
+            let (from, to, kind) = (id(&row, ""), id(&row, "ref"), row.parse("deptype").unwrap_or('n'));
+            if from != to && graph.objects.contains_key(&from) && graph.objects.contains_key(&to) {
+                graph.uses.entry(from).or_default().push((to, kind));
+                graph.used_by.entry(to).or_default().push((from, kind));
+            }
+        }
+        Ok(graph)
+    }
+
+    /// `tables` with their indexes, constraints, triggers, defaults and owned sequences.
+    pub(super) fn parts(&self, tables: &Ids) -> Ids {
+        closure(tables, |id| edges(&self.used_by, id, "ai").collect())
+    }
+
+    /// Everything outside `parts` that `roots` need. The search ends at an object that `exists`.
+    pub(super) fn needs(&self, roots: &Ids, parts: &Ids, exists: impl Fn(&Object) -> bool) -> Ids {
+        let next = |id: Id| -> Vec<Id> {
+            let object = &self.objects[&id];
+            match object.kind.as_str() {
+                _ if roots.contains(&id) => edges(&self.uses, id, "nai").collect(),
+                _ if parts.contains(&id) || object.has_rows() => Vec::new(),
+                // The report names an array type by its element, and a member by its extension.
+                _ if exists(object) => edges(&self.uses, id, "ie").filter(|owner| exists(&self.objects[owner])).collect(),
+                // It does not need the table that owns it.
+                "sequence" => edges(&self.uses, id, "n").collect(),
+                "schema" => Vec::new(),
+                _ => edges(&self.uses, id, "naie").chain(edges(&self.used_by, id, "ai")).collect(),
+            }
+        };
+        &closure(roots, next) - parts
+    }
+
+    /// What `DROP … CASCADE` of `parts` removes besides them.
+    pub(super) fn dependents(&self, parts: &Ids) -> Ids {
+        &closure(parts, |id| edges(&self.used_by, id, "ni").chain(edges(&self.uses, id, "i")).collect()) - parts
+    }
+
+    /// The objects that have a statement of their own: no row type, array type or member of an extension.
+    pub(super) fn named<'a>(&'a self, ids: &'a Ids) -> impl Iterator<Item = &'a Object> {
+        ids.iter().filter(|id| edges(&self.uses, **id, "ieP").next().is_none()).map(|id| &self.objects[id])
+    }
+}
+
+fn edges<'a>(all: &'a BTreeMap<Id, Vec<(Id, char)>>, id: Id, kinds: &'a str) -> impl Iterator<Item = Id> + 'a {
+    all.get(&id).into_iter().flatten().filter(|(_, kind)| kinds.contains(*kind)).map(|(other, _)| *other)
+}
+
+fn closure(start: &Ids, next: impl Fn(Id) -> Vec<Id>) -> Ids {
+    let (mut found, mut waiting) = (start.clone(), Vec::from_iter(start.iter().copied()));
+    while let Some(id) = waiting.pop() {
+        waiting.extend(next(id).into_iter().filter(|other| found.insert(*other)));
+    }
+    found
+}

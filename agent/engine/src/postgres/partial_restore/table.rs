@@ -1,0 +1,255 @@
+//! The plan for one table with its partitions and child tables.
+//!
+//! The table is first cut loose on the temporary server, so that its dump names nothing that the primary must not be told.
+
+use std::collections::BTreeSet;
+
+use super::dependencies::{self, Graph, Ids, Object};
+use super::script::{Plan, Step};
+use super::{DOING, LONG, SHORT, check_roles, names, qualified};
+use crate::error::{EngineError, Fault};
+use crate::partial_restore::Part;
+use crate::postgres::Postgres;
+use crate::postgres::compare::exact_script;
+use crate::postgres::session::{Call, Lease, identifier, literal};
+
+/// The OID of `pg_class`.
+const RELATIONS: u32 = 1259;
+/// Kinds of object that follow a copy into its schema.
+const MOVABLE: [&str; 8] =
+    ["aggregate", "collation", "function", "operator", "sequence", "text search configuration", "text search dictionary", "type"];
+const STATISTICS: &str = "statistics object";
+
+struct Planner<'a> {
+    session: Lease<'a>,
+    /// The primary's objects. `None` for a file, whose reader is taken to have them all.
+    live: Option<BTreeSet<Object>>,
+    tables: Ids,
+    /// Their OIDs as an SQL list.
+    list: String,
+    is_copy: bool,
+    plan: Plan,
+}
+
+/// A query for the OID of a table and of each descendant, as `name`.
+pub(super) fn family(schema: &str, table: &str) -> String {
+    format!(
+        "WITH RECURSIVE t (name) AS (SELECT {}::regclass::oid UNION SELECT inhrelid FROM pg_inherits JOIN t ON inhparent = name) TABLE t",
+        literal(&qualified(schema, table))
+    )
+}
+
+pub(super) async fn plan(
+    source: &Postgres,
+    live: Option<&Postgres>,
+    (part, table): (&Part, &str),
+    into: &str,
+) -> Result<Plan, EngineError> {
+    let target = source.quietly_in(&part.database);
+    let mut session = target.connect(Call::new(DOING, LONG)).await?;
+    let oids = names(&mut session, &family(&part.schema, table)).await?;
+    let tables = oids.iter().filter_map(|oid| Some((RELATIONS, oid.parse().ok()?))).collect();
+    let mut planner = Planner {
+        session,
+        live: None,
+        tables,
+        list: oids.join(", "),
+        is_copy: into != part.schema,
+        plan: Plan::of(&part.database),
+    };
+    if let Some(live) = live {
+        let objects = dependencies::objects(&mut live.quietly_in(&part.database).connect(Call::new(DOING, SHORT)).await?).await?;
+        planner.live = Some(objects.into_values().collect());
+    }
+    let attach = planner.detach().await?;
+    planner.cut_ties().await?;
+    if planner.is_copy {
+        planner.move_into(into).await?;
+    }
+    let restored = planner.write_steps(attach).await?;
+    let roles = format!(
+        "SELECT DISTINCT pg_get_userbyid(refobjid) AS name FROM pg_shdepend JOIN pg_database d ON d.oid = dbid \
+         WHERE datname = current_database() AND refclassid = 'pg_authid'::regclass AND objid IN ({})",
+        oid_list(&restored)
+    );
+    check_roles(live, names(&mut planner.session, &roles).await?).await?;
+    Ok(planner.plan)
+}
+
+fn oid_list(ids: &Ids) -> String {
+    ids.iter().map(|(_, oid)| format!("{oid}, ")).chain(["0".to_owned()]).collect()
+}
+
+impl Planner<'_> {
+    fn exists(&self, object: &Object) -> bool {
+        self.live.as_ref().is_none_or(|live| live.contains(object))
+    }
+
+    /// Runs the statements that a query returns as `name`.
+    async fn run_each(&mut self, query: &str) -> Result<(), EngineError> {
+        for statement in names(&mut self.session, query).await? {
+            self.session.run(&statement).await?;
+        }
+        Ok(())
+    }
+
+    /// Detaches the tables from parents outside the family. Returns the statement that attaches a partition again, once it has its indexes.
+    async fn detach(&mut self) -> Result<String, EngineError> {
+        let parents = format!(
+            "SELECT inhparent::regclass AS parent, inhrelid::regclass AS child, pg_get_expr(relpartbound, oid) AS bound \
+             FROM pg_inherits JOIN pg_class ON oid = inhrelid WHERE inhrelid IN ({0}) AND inhparent NOT IN ({0})",
+            self.list
+        );
+        let mut attach = String::new();
+        for row in self.session.rows(&parents).await? {
+            let (parent, child) = (row.text("parent"), row.text("child"));
+            let returns = !self.is_copy && self.exists(&Object { kind: "table".to_owned(), identity: parent.to_owned() });
+            if let Some(bound) = row.optional("bound") {
+                // A partition whose rows are referenced cannot be detached.
+                let keys = format!(
+                    "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname) AS name FROM pg_constraint \
+                     WHERE conparentid = 0 AND confrelid IN (SELECT pg_partition_ancestors({}))",
+                    literal(parent)
+                );
+                self.run_each(&keys).await?;
+                self.session.run(&format!("ALTER TABLE {parent} DETACH PARTITION {child}")).await?;
+                attach.extend(returns.then(|| format!("ALTER TABLE {parent} ATTACH PARTITION {child} {bound};\n")));
+            } else if !returns {
+                self.session.run(&format!("ALTER TABLE {child} NO INHERIT {parent}")).await?;
+            }
+            self.plan.report.left_out.extend((!returns).then(|| format!("the link from {child} to its parent {parent}")));
+        }
+        Ok(attach)
+    }
+
+    /// Drops foreign keys, triggers and rules: all of them for a copy, otherwise those that need a table which is gone.
+    async fn cut_ties(&mut self) -> Result<(), EngineError> {
+        let graph = Graph::read(&mut self.session).await?;
+        let parts = graph.parts(&self.tables);
+        let dependents = if self.is_copy { Ids::new() } else { graph.dependents(&parts) };
+        let lost = graph.named(&dependents).filter(|object| self.live.is_none() || !self.exists(object));
+        let published = graph.named(&parts).filter(|object| object.kind == "publication relation");
+        let left_out: Vec<String> = lost.chain(published).map(Object::to_string).collect();
+        self.plan.report.left_out.extend(left_out);
+        let ties = format!(
+            "SELECT tableoid AS classid, oid AS objid, format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname) AS cut \
+                FROM pg_constraint WHERE conrelid IN ({0}) AND contype = 'f' AND conparentid = 0 \
+             UNION ALL SELECT tableoid, oid, format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) \
+                FROM pg_trigger WHERE tgrelid IN ({0}) AND NOT tgisinternal AND tgparentid = 0 \
+             UNION ALL SELECT tableoid, oid, format('DROP RULE %I ON %s', rulename, ev_class::regclass) FROM pg_rewrite WHERE ev_class IN ({0})",
+            self.list
+        );
+        for tie in self.session.rows(&ties).await? {
+            let id = dependencies::id(&tie, "");
+            let needs = graph.needs(&Ids::from([id]), &parts, |object| self.exists(object));
+            if self.is_copy || graph.named(&needs).any(|object| object.has_rows() && !self.exists(object)) {
+                self.session.run(tie.text("cut")).await?;
+                self.plan.report.left_out.push(graph.objects[&id].to_string());
+            }
+        }
+        // A sequence that another table owns comes without that table.
+        self.run_each(&format!(
+            "SELECT format('ALTER SEQUENCE %s OWNED BY NONE', seqrelid::regclass) AS name FROM pg_sequence JOIN pg_depend ON objid = seqrelid \
+             WHERE classid = {RELATIONS} AND deptype = 'a' AND refobjid NOT IN ({})",
+            self.list
+        ))
+        .await
+    }
+
+    /// Moves the tables into `schema`, with the sequences that they advance and with whatever the primary lacks.
+    async fn move_into(&mut self, schema: &str) -> Result<(), EngineError> {
+        self.run_each(&format!(
+            "(SELECT format('CREATE SCHEMA %I AUTHORIZATION %s; GRANT USAGE ON SCHEMA %1$I TO PUBLIC', {0}, relowner::regrole) AS name \
+                FROM pg_class WHERE oid IN ({1}) AND NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {0}) LIMIT 1) \
+             UNION ALL SELECT format('DROP TABLE IF EXISTS %I.%I CASCADE', {0}, relname) FROM pg_class c \
+                JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid IN ({1}) AND nspname <> {0}",
+            literal(schema),
+            self.list
+        ))
+        .await?;
+        let graph = Graph::read(&mut self.session).await?;
+        let parts = graph.parts(&self.tables);
+        let stays = |object: &Object| object.kind != "sequence" && self.exists(object);
+        let needs = graph.needs(&parts, &parts, stays);
+        let own = graph.named(&parts).filter(|object| ["table", "foreign table", STATISTICS].contains(&object.kind.as_str()));
+        let needed = graph.named(&needs).filter(|object| !stays(object) && MOVABLE.contains(&object.kind.as_str()));
+        let mut moved: Vec<&Object> = own.chain(needed).collect();
+        // The identity of a function names its argument types.
+        moved.sort_by_key(|object| !object.identity.ends_with(')'));
+        for Object { kind, identity } in moved {
+            self.session
+                .run(&format!("ALTER {} {identity} SET SCHEMA {}", kind.trim_end_matches(" object"), identifier(schema)))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// The objects outside `parts` that the restore must create. Refuses what cannot be loaded.
+    fn missing(&mut self, graph: &Graph, parts: &Ids) -> Result<Ids, EngineError> {
+        // A file brings its sequences, and the schema of a copy.
+        let in_file =
+            |object: &Object| self.live.is_none() && self.is_copy && ["schema", "sequence"].contains(&object.kind.as_str());
+        let exists = |object: &Object| self.exists(object) && !in_file(object);
+        let (shared, missing): (Ids, Ids) = graph.needs(parts, parts, exists).iter().partition(|id| exists(&graph.objects[id]));
+        let refuse = |why: String| Err(EngineError::new(DOING, Fault::Refused, why));
+        if let Some(table) = graph.named(&missing).find(|object| object.has_rows()) {
+            return refuse(format!("it depends on {table}, which the cluster lacks: restore that first, or the whole database"));
+        }
+        let mut own = parts.iter().filter(|id| id.0 == RELATIONS).map(|id| &graph.objects[id]);
+        if let Some(taken) =
+            own.find(|object| self.live.is_some() && self.exists(object) && !object.identity.starts_with("pg_toast."))
+        {
+            return refuse(format!("{taken} exists already: rename it first, or name another schema by --as"));
+        }
+        let listed = |ids| graph.named(ids).filter(|object| object.kind != "schema").map(Object::to_string).collect();
+        self.plan.report.also_restored = listed(&missing);
+        if self.is_copy || self.live.is_none() {
+            self.plan.report.shared = listed(&shared);
+        }
+        Ok(missing)
+    }
+
+    /// Returns all objects that the steps create.
+    async fn write_steps(&mut self, attach: String) -> Result<Ids, EngineError> {
+        let graph = Graph::read(&mut self.session).await?;
+        let parts = graph.parts(&self.tables);
+        let missing = self.missing(&graph, &parts)?;
+        let of_kind =
+            |ids: &Ids, kind: &str| -> Ids { ids.iter().copied().filter(|id| graph.objects[id].kind == kind).collect() };
+        let (schemas, sequences) = (of_kind(&missing, "schema"), of_kind(&missing, "sequence"));
+        let (begin, commit) = if self.live.is_some() { ("BEGIN;\n", "COMMIT;\n") } else { ("", "") };
+        let create_schemas = self.create_schemas(&schemas).await?;
+        self.plan.steps.push(Step::Sql(format!("{begin}{}{create_schemas}", exact_script())));
+        self.plan.steps.push(Step::Definitions(&(&missing - &schemas) - &sequences));
+
+        let tables: Vec<String> =
+            (&self.tables | &sequences).iter().map(|id| format!("--table={}", graph.objects[id].identity)).collect();
+        // pg_dump reads its arguments in the encoding of the dump.
+        self.plan.options.extend(tables.iter().any(|table| !table.is_ascii()).then(|| "--encoding=UTF8".to_owned()));
+        let dump = |sections: &[&str]| {
+            Step::Dump(sections.iter().map(|name| format!("--section={name}")).chain(tables.clone()).collect())
+        };
+        let compared = oid_list(&(&parts | &sequences).into_iter().filter(|id| id.0 == RELATIONS).collect());
+        self.plan.steps.push(dump(&["pre-data", "data"]));
+        // Before the foreign keys, which lock live tables until the commit.
+        self.plan.check_rows(&mut self.session, &format!("oid IN ({compared})"), None).await?;
+        self.plan.steps.extend([Step::Definitions(of_kind(&parts, STATISTICS)), dump(&["post-data"])]);
+        if self.live.is_some() {
+            self.plan.check_definitions(&mut self.session, &format!("relation IN ({compared}) AND relation <> 0")).await?;
+        }
+        self.plan.steps.push(Step::Sql(format!("{}{attach}{commit}", exact_script())));
+        Ok(&parts | &missing)
+    }
+
+    /// `pg_dump` would not create `public`.
+    async fn create_schemas(&mut self, schemas: &Ids) -> Result<String, EngineError> {
+        let statements = format!(
+            "SELECT concat(format(E'CREATE SCHEMA IF NOT EXISTS %I AUTHORIZATION %s;\\n', nspname, nspowner::regrole), \
+             (SELECT string_agg(format(E'GRANT %s ON SCHEMA %I TO %s;\\n', privilege_type, nspname, \
+             CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END), '') FROM aclexplode(nspacl))) AS name \
+             FROM pg_namespace WHERE oid IN ({})",
+            oid_list(schemas)
+        );
+        Ok(names(&mut self.session, &statements).await?.concat())
+    }
+}

@@ -1,0 +1,414 @@
+//! Putting an agent together: everything that can be refused is refused before a server is touched.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock, RwLock};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use regent_api::Metrics as Figures;
+use regent_consensus::{Consensus, Options, Timings};
+use regent_core::member::{Input, Member, MemberConfig, Record};
+use regent_core::{EngineKind, MemberId};
+use regent_engine::traits::DatabaseEngine;
+use regent_node::config::Config;
+use regent_node::disk_reserve;
+use regent_node::logs::LogControl;
+use regent_node::pod::InPod;
+use regent_node::setup::{check, make_engine};
+use regent_node::state::exchange;
+use regent_node::state::record::RecordFile;
+use regent_router::{Router, RouterOptions, Speaks};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::handler::Handler;
+use super::routing::Routing;
+use super::span::FailoverSpan;
+use super::{Event, QUEUE, Runtime, listener, status};
+use crate::compat::agent_handoff;
+use crate::data::{cdc, restore};
+use crate::frontend::api_bridge::ApiBridge;
+use crate::frontend::api_certificates::ApiCertificates;
+use crate::frontend::backend;
+use crate::frontend::backend::AgentBackend;
+use crate::frontend::conditions::Conditions;
+use crate::frontend::metrics::Metrics;
+use crate::kubernetes::KubernetesReporter;
+use crate::membership::joining::Membership;
+use crate::membership::leaving::Departure;
+use crate::membership::{joining, leaving, members, quorum_loss};
+use crate::security::password_recovery::Lost;
+use crate::security::passwords::Changing;
+use crate::security::{certificate, passwords, replication_tls};
+use crate::server::probes::Prober;
+use crate::shared::Shared;
+use crate::standby;
+
+/// Routers' limits: far above what a member's server takes.
+const CONNECTIONS_MAX: usize = 20_000;
+const HELD_MAX: usize = 5_000;
+
+/// Runs an agent until it is asked to stop; what clients send is served on `traffic`.
+pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffic: &Handle) -> anyhow::Result<()> {
+    let config = Arc::new(config);
+    regent_node::ports::keep(config.server_ports());
+    crate::tick::agree(&config.cluster);
+    std::fs::create_dir_all(&config.directory).with_context(|| format!("cannot make {}", config.directory.display()))?;
+    disk_reserve::open(&config.directory);
+    // Whatever else is wrong with the settings shows before a cluster is asked for anything.
+    check(&config)?;
+    if let Some(said) = regent_node::config::ignored_files::settings(&config) {
+        tracing::info!("{said}");
+    }
+    let registry = Figures::registry(&config.cluster, &config.member.name)?;
+    let figures = Arc::new(Figures::register(&registry)?);
+    let place = joining::find_place(&config, &figures, &logs).await?;
+    let me = place.id;
+    if let Some(exchange) = &config.exchange {
+        exchange::bring(&config.directory, exchange);
+    }
+    let records = RecordFile::new(&config.directory, &config.cluster, me.0);
+    leaving::keep_promises(&config.directory, &records)?;
+    let record = records.read().map_err(|message| anyhow!(message))?;
+    let engine = make_engine(&config, me)?;
+    // Before anything starts the server.
+    let certifier = engine.as_ref().map(|engine| replication_tls::Certifier::new(&config, me, engine.as_ref())).transpose()?;
+    if let Some(engine) = &engine {
+        engine.wire().carry_on(traffic.clone());
+    }
+    let metrics = Arc::new(Metrics::new(Arc::clone(&figures), me));
+    let router = start_router(&config, &registry, traffic)?;
+    let (sender, events) = mpsc::channel(QUEUE);
+    let shared = Arc::new(share(&config, &place, in_pod.as_ref(), sender, &figures));
+    let consensus = start_consensus(&config, &place, &shared, engine.clone()).await?;
+    let raft = figures.raft.clone();
+    consensus.on_write(move |took| raft.fsync(took));
+    let departure = in_pod.as_ref().map(|in_pod| Departure::new(&shared, &config, &place, in_pod.tenure()));
+    // Who is a member of a pod's cluster is for its StatefulSet to say.
+    joining::belong(&config, &place, &shared, in_pod.is_some());
+    members::keep(&shared);
+    if !config.witness {
+        listener::connect(&config, &shared, engine.clone(), departure.clone())?;
+    }
+    let stand_by = engine.as_ref().and_then(|engine| standby::Standby::start(&shared, engine));
+    let records = write_records(records, &shared, record.clone());
+    let (plain_state, plain) = watch::channel(Arc::clone(&consensus.state().borrow().state));
+    if let Some(engine) = &engine {
+        crate::server::verify::start(&shared, engine.as_ref(), plain.clone());
+        passwords::keep(&shared, engine, plain.clone());
+        crate::security::user_accounts::keep(&shared, engine, &config);
+        crate::data::snapshot_barrier::keep(&shared, engine);
+        cdc::keep(&shared, engine, plain.clone());
+        if let Some(move_in) = config.move_in.as_ref().filter(|move_in| move_in.logical) {
+            crate::standby::logical::keep(&shared, engine, move_in);
+        }
+        restore::resume(&shared);
+        crate::frontend::proxy_protocol::keep(&config, engine, plain.clone(), router.handle());
+        if let Some(certifier) = certifier {
+            replication_tls::TlsManager::new(&shared, engine, plain.clone(), certifier).start();
+        }
+        Prober { shared: Arc::clone(&shared), engine: Arc::clone(engine), state: plain }.start();
+    }
+    let backend = Arc::new(ApiBridge::new(AgentBackend::new(Arc::clone(&shared), engine.clone(), logs)));
+    let api = {
+        let _traffic = traffic.enter();
+        let certificates = ApiCertificates::of_member(place.tls.clone(), consensus.state());
+        backend::serve(&config, certificates, backend, figures)?
+    };
+    certificate::keep(place.tls.clone());
+    tokio::spawn(disk_reserve::keep(config.directory.clone()));
+    watch_signals(&shared, departure.as_ref(), engine.as_ref());
+    if let Some(engine) = &engine {
+        agent_handoff::when_asked(&shared, engine);
+    }
+    tracing::info!(member = %shared.me, cluster = config.cluster, record = status::words(&record), "Agent runs");
+    let mut member = Member::new(
+        MemberConfig {
+            id: me,
+            witness: config.witness,
+            engine: config.engine,
+            incarnation: regent_node::random::number(),
+            database_address: config.database_address(),
+            boot: regent_node::boot::number(),
+            drain: Duration::from_millis(config.drain_ms),
+        },
+        record,
+    );
+    let outage = super::outage::OutageLog::open(&config.directory, &mut member);
+    let (switch, asks) = mpsc::channel(64);
+    tokio::spawn(super::act::drive_switch(Arc::clone(&shared), asks));
+    let outside = in_pod.map(|in_pod| KubernetesReporter::start(in_pod, &shared, &config.directory, &registry)).transpose()?;
+    let runtime = Runtime {
+        shared: Arc::clone(&shared),
+        config,
+        member,
+        coordinator: None,
+        engine,
+        stand_by,
+        state: consensus.state(),
+        plain_state,
+        leadership: consensus.leadership(),
+        records,
+        switch,
+        local: std::collections::VecDeque::new(),
+        next_token: 0,
+        answers: BTreeMap::new(),
+        renewals: BTreeMap::new(),
+        early: Vec::new(),
+        leader: None,
+        exited: CancellationToken::new(),
+        superseded: CancellationToken::new(),
+        routing: Routing::new(regent_node::clock::now()),
+        router: router.handle(),
+        probes: BTreeMap::new(),
+        held_ms: None,
+        reclone_progress: None,
+        leader_view: None,
+        create_proposed: None,
+        described: None,
+        published: None,
+        departure,
+        outside,
+        metrics,
+        span: FailoverSpan::default(),
+        outage,
+        wanted: None,
+        fetched: None,
+        done: false,
+    };
+    runtime.turn(events).await;
+    tracing::info!("Agent ends");
+    api.shutdown().await;
+    router.shutdown().await;
+    consensus.shutdown().await;
+    Ok(())
+}
+
+/// What the loop and its tasks share.
+fn share(
+    config: &Config,
+    place: &Membership,
+    in_pod: Option<&InPod>,
+    events: mpsc::Sender<Event>,
+    figures: &Arc<Figures>,
+) -> Shared {
+    let stands_by = config.move_in.as_ref().filter(|move_in| move_in.is_primary());
+    Shared {
+        me: place.id,
+        directory: place.directory,
+        home: config.directory.clone(),
+        exchange: config.exchange().to_owned(),
+        run_dir: config.database.as_ref().map_or(&config.directory, |database| &database.run_dir).clone(),
+        stateful_set: in_pod.map(InPod::stateful_set),
+        events,
+        server_up: AtomicBool::new(false),
+        server_version: AtomicU32::new(0),
+        serving: AtomicBool::new(false),
+        wrote_last: AtomicBool::new(false),
+        shut_out: AtomicUsize::new(0),
+        commit_delay: watch::Sender::default(),
+        draining: watch::Sender::default(),
+        cluster_glanced: AtomicU64::new(0),
+        disk_answers: AtomicBool::new(true),
+        volume: watch::Sender::default(),
+        generation: AtomicU64::new(0),
+        probe_now: Notify::new(),
+        crowd: crate::server::cpu_saturation::Crowd::default(),
+        status_pace: watch::Sender::new(regent_core::pace::LOOK),
+        broken: watch::Sender::default(),
+        outgrown: watch::Sender::default(),
+        aid: watch::Sender::default(),
+        cut_off: AtomicBool::new(false),
+        cluster_wanted: AtomicU64::new(0),
+        turned_ms: AtomicU64::new(0),
+        snapshot: RwLock::new(Arc::default()),
+        consensus: OnceLock::new(),
+        host: OnceLock::new(),
+        rejoin: RwLock::default(),
+        // One may be left from before.
+        old_kept: AtomicBool::new(true),
+        donating: AtomicBool::new(false),
+        membership: RwLock::default(),
+        conditions: Conditions::new(Arc::clone(figures)),
+        tls: place.tls.clone(),
+        changing: Changing::default(),
+        passwords: in_pod.map(|_| Lost::in_pod(config)).unwrap_or_default(),
+        people: crate::security::user_accounts::UserAccounts::default(),
+        cutting: crate::data::snapshot_barrier::Cutting::default(),
+        verify: crate::server::verify::Verifying::new(config.verify_percent),
+        takes_in: AtomicBool::new(false),
+        disowns: AtomicBool::new(false),
+        wire: replication_tls::TlsStatus::default(),
+        clients: crate::security::client_rules::RulesStatus::default(),
+        changes: crate::data::cdc::CdcStatus::default(),
+        outside: stands_by.and_then(|move_in| regent_node::external::ExternalPrimary::new(move_in, &config.directory)),
+        moving_in: crate::standby::logical::MovingIn::default(),
+    }
+}
+
+fn start_router(config: &Config, registry: &prometheus::Registry, traffic: &Handle) -> anyhow::Result<Router> {
+    allow_open_files();
+    let _traffic = traffic.enter();
+    let host = config.listen.host;
+    let max_connections = regent_router::connections_that_fit(CONNECTIONS_MAX);
+    if max_connections < CONNECTIONS_MAX {
+        tracing::info!(max_connections, "The router takes fewer clients than it could: memory or open files are limited");
+    }
+    let options = RouterOptions {
+        read_write: SocketAddr::new(host, config.listen.read_write),
+        read_only: config.listen.read_only.map(|port| SocketAddr::new(host, port)),
+        speaks: if config.engine == EngineKind::Postgres { Speaks::Client } else { Speaks::Server },
+        hold: Duration::from_millis(config.router_hold_ms),
+        max_connections,
+        max_held: HELD_MAX,
+        tells_origins: config.tell_client_addresses,
+    };
+    Ok(Router::start(options, registry)?)
+}
+
+/// A forwarded client takes two open files; the usual limit is 1024 until a process asks for more.
+fn allow_open_files() {
+    let limit = getrlimit(Resource::Nofile);
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+        tracing::warn!(%error, allowed = limit.current, "The router cannot have more open files");
+    }
+}
+
+async fn start_consensus(
+    config: &Config,
+    place: &Membership,
+    shared: &Arc<Shared>,
+    engine: Option<Arc<dyn DatabaseEngine>>,
+) -> anyhow::Result<Consensus> {
+    quorum_loss::obey(config, place).await?;
+    let peers = config.members.iter().filter(|member| member.id != place.id.0);
+    let options = Options {
+        id: place.id,
+        admitted: place.admitted,
+        cluster: config.cluster.clone(),
+        raft_dir: joining::raft_dir(config),
+        peers: peers.map(|member| (MemberId(member.id), member.peer.clone())).collect(),
+        timings: Timings::of(&config.settings),
+        tls: place.tls.clone(),
+        listen: SocketAddr::new(config.listen.host, config.listen.peer),
+        handler: Arc::new(Handler { shared: Arc::clone(shared), engine, showing: Default::default() }),
+    };
+    let consensus = Consensus::start(options).await?;
+    consensus.learn_addresses(&place.peers);
+    if shared.consensus.set(consensus.clone()).is_err() {
+        bail!("the consensus was set twice");
+    }
+    watch_failure(&consensus, shared);
+    Ok(consensus)
+}
+
+/// Raft that has ended for good leaves this member without a right to write: the server is killed, the process ends.
+fn watch_failure(consensus: &Consensus, shared: &Arc<Shared>) {
+    let mut failure = consensus.failure();
+    let shared = Arc::clone(shared);
+    tokio::spawn(async move {
+        while failure.changed().await.is_ok() {
+            let reason = failure.borrow().clone();
+            if let Some(reason) = reason {
+                die(&shared, &format!("Raft has ended: {reason}")).await;
+            }
+        }
+    });
+}
+
+/// Fences, and ends the process: a promise that cannot be kept must not be made.
+pub(crate) async fn die(shared: &Shared, reason: &str) -> ! {
+    tracing::error!(reason, "The agent cannot go on; fencing the server");
+    if shared.host.get().is_some() {
+        crate::server::ops::kill(shared).await;
+    }
+    std::process::exit(70)
+}
+
+/// Writes records one after the other, always the newest; a write that fails ends the agent.
+fn write_records(file: RecordFile, shared: &Arc<Shared>, record: Record) -> watch::Sender<(u64, Record)> {
+    let (sender, mut receiver) = watch::channel((0, record));
+    let shared = Arc::clone(shared);
+    tokio::spawn(async move {
+        while receiver.changed().await.is_ok() {
+            let (seq, record) = receiver.borrow_and_update().clone();
+            let file = file.clone();
+            match tokio::task::spawn_blocking(move || file.write(&record)).await {
+                Ok(Ok(())) => shared.send(Event::Member(Box::new(Input::Persisted { seq }))).await,
+                Ok(Err(error)) => die(&shared, &format!("cannot write the member's record: {error}")).await,
+                Err(error) => die(&shared, &format!("cannot write the member's record: {error}")).await,
+            }
+        }
+    });
+    sender
+}
+
+/// A pod's end reaches us through the supervisor: sidecars are told to stop after the database's container has ended. A signal to
+/// the agent alone is its upgrade; the server runs on, and the next agent takes the lease over.
+fn watch_signals(shared: &Arc<Shared>, departure: Option<&Arc<Departure>>, engine: Option<&Arc<dyn DatabaseEngine>>) {
+    use tokio::signal::unix::{SignalKind, signal};
+    for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
+        let (shared, departure, engine) = (Arc::clone(shared), departure.cloned(), engine.cloned());
+        tokio::spawn(async move {
+            let Ok(mut signals) = signal(kind) else { return };
+            while signals.recv().await.is_some() {
+                if let Some(departure) = &departure {
+                    departure.finish().await;
+                    if let Some(engine) = &engine {
+                        agent_handoff::at_end(&shared, engine.as_ref()).await;
+                    }
+                    tracing::info!("Asked to end: the server runs on, the next agent takes its lease over");
+                    std::process::exit(0);
+                }
+                tracing::info!("Asked to stop: hands over first");
+                shared.send(Event::Stop).await;
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+    use std::thread;
+
+    use super::*;
+
+    const SETTINGS: &str = r#"
+cluster: demo
+engine: mysql
+member: { id: 1, name: m1 }
+directory: /tmp/agent
+listen: { host: 127.0.0.1, peer: 1, api: 2, read_write: 3 }
+members: [{ id: 1, name: m1, peer: "127.0.0.1:1", api: "127.0.0.1:2", database: "127.0.0.1:4" }]
+database: { data_dir: /d, run_dir: /r, port: 4, admin_password_file: /a, replication_password_file: /b }
+supervisor: { socket: /s }
+tls: { development: /tls }
+"#;
+
+    #[test]
+    fn agents_that_start_at_once_on_an_empty_folder_share_one_development_ca() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("regent.yaml");
+        std::fs::write(&path, SETTINGS).expect("written");
+        let mut config = Config::load(&path).expect("good settings");
+        // They do not meet each time.
+        for round in 0..10 {
+            config.tls = TlsFiles::Development { development: dir.path().join(format!("tls{round}")) };
+            let together = Barrier::new(3);
+            let start = |id: u64| {
+                together.wait();
+                load_tls(&config, Some(MemberId(id))).expect("a certificate").view().signed_by.clone()
+            };
+            let [first, second, third] = thread::scope(|scope| {
+                let agents = [1, 2, 3].map(|id| scope.spawn(move || start(id)));
+                agents.map(|agent| agent.join().expect("it starts"))
+            });
+            assert!(first == second && first == third, "{first}, {second}, {third}");
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! The commands that need no cluster.
+
+use std::io::Read;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use hyper::Uri;
+use regent_client::{Connection, Request, StatusCode};
+use regent_controller::inject::{KNOWN, first_pod, inject as decide};
+use serde_json::Value;
+use tokio::time::timeout;
+
+use super::args::InjectArgs;
+
+const LIMIT: Duration = Duration::from_secs(5);
+
+/// Asks a plain HTTP address; an error unless it answers 200.
+pub(crate) async fn url(url: &str) -> anyhow::Result<()> {
+    let uri: Uri = url.parse().with_context(|| format!("'{url}' is no address"))?;
+    let host = uri.host().with_context(|| format!("'{url}' names no host: say http://host:port/path"))?;
+    if uri.scheme_str() != Some("http") {
+        bail!("'{url}': only http:// is asked");
+    }
+    let asking = async {
+        let connection = Connection::open((host, uri.port_u16().unwrap_or(80)), None).await?;
+        let path = uri.path_and_query().map_or("/", |path| path.as_str());
+        anyhow::Ok(connection.send(host, Request::get(path)).await?.status)
+    };
+    match timeout(LIMIT, asking).await {
+        Ok(Ok(StatusCode::OK)) => Ok(()),
+        Ok(Ok(status)) => bail!("{url} answered {status}"),
+        Ok(Err(error)) => Err(error.context(format!("ask {url}"))),
+        Err(_) => bail!("{url} did not answer within 5 s"),
+    }
+}
+
+/// Prints the pod as the webhook would make it.
+pub(crate) fn inject(args: &InjectArgs) -> anyhow::Result<()> {
+    let text = if args.file == Path::new("-") {
+        let mut text = String::new();
+        std::io::stdin().read_to_string(&mut text)?;
+        text
+    } else {
+        std::fs::read_to_string(&args.file).with_context(|| format!("read {}", args.file.display()))?
+    };
+    let found: Value =
+        serde_json::from_str(&text).context("the file is no JSON: make it so, for example by kubectl get -o json")?;
+    let mut pod = match found["kind"].as_str() {
+        Some("Pod") => found,
+        Some("StatefulSet") => first_pod(&found),
+        other => bail!("the file holds {}: give a Pod or a StatefulSet", other.unwrap_or("no object")),
+    };
+    let injection = decide(&pod, KNOWN, &args.pods.options()?)?;
+    for warning in &injection.warnings {
+        eprintln!("regent-controller: {warning}");
+    }
+    json_patch::patch(&mut pod, &injection.patch)?;
+    println!("{}", serde_json::to_string_pretty(&pod)?);
+    Ok(())
+}

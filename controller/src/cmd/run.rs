@@ -1,0 +1,197 @@
+//! Puts it together: webhook and health on every replica, the reconciler on the one that leads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use futures_util::future::BoxFuture;
+use hyper::body::Incoming;
+use hyper::{Request, StatusCode};
+use regent_controller::client::Clients;
+use regent_controller::cluster::reconciler::Reconciler;
+use regent_controller::cluster::secrets::Tokens;
+use regent_controller::cluster::watch::{self, Scope};
+use regent_controller::election::Election;
+use regent_controller::events::Events;
+use regent_controller::health::Pulse;
+use regent_controller::http::{Port, Reply, Service, reply};
+use regent_controller::metrics::Metrics;
+use regent_controller::webhook::Webhook;
+use regent_controller::webhook::certificates::Lives;
+use regent_controller::webhook::keeper::{self, Own, Source};
+use regent_controller::webhook::serving::Serving;
+use regent_controller::webhook::store::Store;
+use regent_controller::{names, policy};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::args::RunArgs;
+use super::signals::told_to_stop;
+
+/// A loop that has not turned for this long makes the process unhealthy.
+const STUCK: Duration = Duration::from_secs(180);
+/// Pause before the reconciler starts over.
+const RESTART: Duration = Duration::from_secs(2);
+/// How long a stop waits for what is under way.
+const STOP: Duration = Duration::from_secs(10);
+
+/// What `/healthz`, `/readyz` and `/metrics` look at.
+struct Health {
+    metrics: Arc<Metrics>,
+    serving: Arc<Serving>,
+    certificate: Arc<Pulse>,
+    election: Arc<Pulse>,
+    sweep: Arc<Pulse>,
+}
+
+pub(crate) async fn run(args: RunArgs) -> anyhow::Result<()> {
+    let options = args.pods.options()?;
+    let clients = Clients::from_environment().await.context("find the API server")?;
+    let serving = Arc::new(Serving::default());
+    let metrics = Arc::new(Metrics::new(Arc::clone(&serving))?);
+    let events = Events::start(clients.acting.clone(), Some(args.name.clone()));
+    let pulses = [(); 3].map(|()| Arc::new(Pulse::new()));
+    let [certificate, election, sweep] = pulses.clone();
+    let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+
+    let webhook =
+        Port::open(args.webhook_port).await.with_context(|| format!("open the webhook's port {}", args.webhook_port))?;
+    let http = Port::open(args.http_port).await.with_context(|| format!("open the HTTP port {}", args.http_port))?;
+    let health = Health {
+        metrics: Arc::clone(&metrics),
+        serving: Arc::clone(&serving),
+        certificate: Arc::clone(&certificate),
+        election: Arc::clone(&election),
+        sweep,
+    };
+    tasks.spawn(http.serve(None, Arc::new(health), stop.clone()));
+    tasks.spawn(keeper::keep(source(&args, &clients), Arc::clone(&serving), certificate, stop.clone()));
+    let service = Webhook { options, client: clients.acting.clone(), events: events.clone(), metrics: Arc::clone(&metrics) };
+    tasks.spawn(webhook.serve(Some(serving.config()?), Arc::new(service), stop.clone()));
+    if let Some(secret) = args.rest_secret.as_ref().filter(|secret| !secret.is_empty()) {
+        // It has no right to Secrets, and reads this one as a file.
+        let hosts = args.rest_hosts.iter().filter(|host| !host.is_empty()).cloned().collect();
+        let store = Store::new(clients.acting.clone(), &args.namespace, secret, hosts, Lives::default());
+        let own = Own { store, configuration: None, client: clients.acting.clone() };
+        let nobody = (Arc::new(Serving::default()), Arc::new(Pulse::new()));
+        tasks.spawn(keeper::keep(Source::Own(Box::new(own)), nobody.0, nobody.1, stop.clone()));
+    }
+    if args.watch_policies {
+        tasks.spawn(policy::watch(clients.acting.clone(), Arc::clone(&metrics), stop.clone()));
+    }
+    let (leads, led) = tokio::sync::watch::channel(false);
+    let candidate = Election::new(clients.acting.clone(), &args.namespace, &args.lease, &args.name);
+    tasks.spawn(candidate.run(leads, election, stop.clone()));
+    tasks.spawn(reconcile(args, clients, events, metrics, led, Arc::clone(&pulses[2]), stop.clone()));
+
+    told_to_stop()?.await;
+    tracing::info!("stops");
+    stop.cancel();
+    tasks.close();
+    let _late = tokio::time::timeout(STOP, tasks.wait()).await;
+    Ok(())
+}
+
+/// The Secret of the controller.
+fn store(args: &RunArgs, clients: &Clients) -> Store {
+    let mut hosts = vec![format!("{}.{}.svc", args.webhook_service, args.namespace)];
+    hosts.extend(args.webhook_hosts.iter().filter(|host| !host.is_empty()).cloned());
+    Store::new(clients.acting.clone(), &args.namespace, &args.webhook_secret, hosts, Lives::default())
+}
+
+fn source(args: &RunArgs, clients: &Clients) -> Source {
+    match args.webhook_cert_dir.clone().filter(|dir| !dir.as_os_str().is_empty()) {
+        Some(dir) => Source::Files(dir),
+        None => Source::Own(Box::new(Own {
+            store: store(args, clients),
+            configuration: args.webhook_configuration.clone().filter(|name| !name.is_empty()),
+            client: clients.acting.clone(),
+        })),
+    }
+}
+
+/// Reconciles while this replica leads; starts over if the reconciler ends.
+async fn reconcile(
+    args: RunArgs,
+    clients: Clients,
+    events: Events,
+    metrics: Arc<Metrics>,
+    mut led: tokio::sync::watch::Receiver<bool>,
+    sweep: Arc<Pulse>,
+    stop: CancellationToken,
+) {
+    let store = store(&args, &clients);
+    let scope = Scope { namespaces: args.watch_namespaces.into_iter().filter(|name| !name.is_empty()).collect() };
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            gone = led.wait_for(|leads| *leads) => if gone.is_err() { return },
+        }
+        let tokens = match store.token_key().await {
+            Ok(key) => Tokens::new(&key),
+            Err(error) => {
+                tracing::warn!(%error, "the key of the clusters' tokens cannot be had");
+                tokio::time::sleep(RESTART).await;
+                continue;
+            }
+        };
+        metrics.leader.set(1);
+        sweep.beat();
+        let reconciler = Reconciler::new(clients.acting.clone(), events.clone(), Arc::clone(&metrics), tokens, names::API_PORT);
+        let turn = stop.child_token();
+        let mut lost = led.clone();
+        tokio::select! {
+            () = watch::run(Arc::new(reconciler), clients.clone(), scope.clone(), Arc::clone(&sweep), turn) => {}
+            _ = lost.wait_for(|leads| !leads) => tracing::warn!("another replica reconciles now"),
+        }
+        metrics.leader.set(0);
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(RESTART) => {}
+        }
+    }
+}
+
+// === impl Health ===
+
+impl Service for Health {
+    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
+        Box::pin(std::future::ready(self.route(request.uri().path())))
+    }
+}
+
+impl Health {
+    fn route(&self, path: &str) -> Reply {
+        match path {
+            "/healthz" => self.verdict(self.stuck()),
+            "/readyz" => self.verdict(self.serving.end().is_none().then(|| "the webhook has no certificate yet".to_owned())),
+            "/metrics" => {
+                if let Some(age) = self.sweep.age() {
+                    self.metrics.sweep_age.set(age.as_secs_f64());
+                }
+                match self.metrics.encode() {
+                    Ok(text) => reply(StatusCode::OK, prometheus::TEXT_FORMAT, text),
+                    Err(error) => reply(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", error.to_string()),
+                }
+            }
+            _ => reply(StatusCode::NOT_FOUND, "text/plain", "see /healthz, /readyz, /metrics"),
+        }
+    }
+
+    fn verdict(&self, fault: Option<String>) -> Reply {
+        match fault {
+            None => reply(StatusCode::OK, "text/plain", "ok\n"),
+            Some(fault) => reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain", format!("{fault}\n")),
+        }
+    }
+
+    /// Only loops that turned before can be stuck: an API server that is away when we start is no reason to start again.
+    fn stuck(&self) -> Option<String> {
+        let stuck = |pulse: &Pulse| pulse.age().is_some_and(|age| age > STUCK);
+        // Both loops turn even while the API server is away.
+        if stuck(&self.election) {
+            return Some("the election's loop stands still".to_owned());
+        }
+        stuck(&self.certificate).then(|| "the loop that renews the certificate stands still".to_owned())
+    }
+}

@@ -1,0 +1,107 @@
+//! Another token for a cluster's API, made where the key of the tokens is: the cluster's Secret comes in, changed it goes out. So nobody
+//! but the person who types it needs a right to that Secret.
+
+use std::io::{Read, Write};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
+use regent_controller::client::Clients;
+use regent_controller::cluster::secrets::Tokens;
+use regent_controller::names::{self, ClusterName};
+use regent_controller::webhook::certificates::Lives;
+use regent_controller::webhook::store::Store;
+
+use super::args::TokenArgs;
+
+/// Kubernetes takes no larger Secret.
+const SIZE_MAX: u64 = 4 << 20;
+/// Where the token is, and since when there are two.
+const TOKEN: &str = "token";
+const SINCE: &str = "regent.dev/token-changed";
+/// Every kubelet has brought a changed Secret to its pods within this.
+const KUBELETS: Duration = Duration::from_secs(180);
+
+/// Does the step that is due: a new token beside the old one, or the new one alone.
+pub(crate) async fn change(args: &TokenArgs) -> anyhow::Result<()> {
+    let mut text = String::new();
+    std::io::stdin().take(SIZE_MAX).read_to_string(&mut text).context("read the Secret from stdin")?;
+    let how = "kubectl get secret NAME-regent -o json | regent-controller token | kubectl replace -f -";
+    let mut secret: Secret = serde_json::from_str(&text).with_context(|| format!("stdin holds no Secret in JSON: {how}"))?;
+    let clients = Clients::from_environment().await.context("find the API server")?;
+    let store = Store::new(clients.acting, &args.namespace, &args.webhook_secret, Vec::new(), Lives::default());
+    let tokens = Tokens::new(&store.token_key().await.context("read the key of the tokens")?);
+    let said = step(&mut secret, &tokens, Timestamp::now())?;
+    let mut stdout = std::io::stdout();
+    writeln!(stdout, "{}", serde_json::to_string(&secret)?).and_then(|()| stdout.flush()).context("write the Secret")?;
+    eprintln!("regent-controller: {said}");
+    Ok(())
+}
+
+fn step(secret: &mut Secret, tokens: &Tokens, now: Timestamp) -> anyhow::Result<&'static str> {
+    let (name, namespace) = (secret.name_any(), secret.namespace().unwrap_or_default());
+    let label = secret.labels().get(names::CLUSTER).cloned().unwrap_or_default();
+    let cluster = ClusterName::parse(&label).with_context(|| format!("Secret {name} is of no cluster: give NAME-regent"))?;
+    let data = secret.data.get_or_insert_default();
+    let Some(present) = data.get(TOKEN).and_then(|token| String::from_utf8(token.0.clone()).ok()) else {
+        bail!("Secret {name} has no '{TOKEN}': give that of the cluster, NAME-regent");
+    };
+    let lines: Vec<&str> = present.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let (text, said) = match lines[..] {
+        [new, _, ..] => {
+            let since = secret.metadata.annotations.as_ref().and_then(|all| all.get(SINCE)?.parse::<Timestamp>().ok());
+            let left = since.map(|since| KUBELETS.saturating_sub(now.duration_since(since).unsigned_abs())).unwrap_or_default();
+            if !left.is_zero() {
+                bail!("not all members may have the new token yet: do the same again in {} s", left.as_secs() + 1);
+            }
+            (new.to_owned(), "the old token is good no more, once the kubelets have brought this")
+        }
+        _ => {
+            let next = tokens.next(&namespace, &cluster, lines.first().copied().unwrap_or_default());
+            let next = next.context("this cluster's token was changed too often: the controller would not know the next one")?;
+            (
+                format!("{next}\n{present}"),
+                "a new token is good beside the old one; in three minutes do the same again, and the old one is out",
+            )
+        }
+    };
+    data.insert(TOKEN.to_owned(), ByteString(text.into_bytes()));
+    secret.annotations_mut().insert(SINCE.to_owned(), now.to_string());
+    Ok(said)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use kube::api::ObjectMeta;
+
+    use super::*;
+
+    #[test]
+    fn two_steps_three_minutes_apart_replace_the_token_by_one_that_the_controller_knows() {
+        let (tokens, cluster) = (Tokens::new(b"key"), ClusterName::parse("shop").unwrap());
+        let old = tokens.of("prod", &cluster);
+        let metadata = ObjectMeta {
+            name: Some("shop-regent".to_owned()),
+            namespace: Some("prod".to_owned()),
+            labels: Some(BTreeMap::from([(names::CLUSTER.to_owned(), "shop".to_owned())])),
+            ..ObjectMeta::default()
+        };
+        let data = BTreeMap::from([(TOKEN.to_owned(), ByteString(old.clone().into_bytes()))]);
+        let mut secret = Secret { metadata, data: Some(data), ..Secret::default() };
+        let text = |secret: &Secret| String::from_utf8(secret.data.as_ref().unwrap()[TOKEN].0.clone()).unwrap();
+        let begun: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
+        step(&mut secret, &tokens, begun).unwrap();
+        let both = text(&secret);
+        let new = both.lines().next().unwrap().to_owned();
+        assert_eq!(both, format!("{new}\n{old}"));
+        assert!(step(&mut secret, &tokens, begun + Duration::from_secs(60)).unwrap_err().to_string().contains("in 121 s"));
+        step(&mut secret, &tokens, begun + Duration::from_secs(200)).unwrap();
+        assert_eq!(text(&secret), new);
+        assert_eq!(tokens.all("prod", &cluster).nth(1), Some(new));
+    }
+}

@@ -1,0 +1,4 @@
+//! The volumes of a `Database`.
+
+pub(crate) mod retained;
+pub(crate) mod size;
