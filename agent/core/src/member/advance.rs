@@ -101,7 +101,7 @@ impl Member {
                     return self.is_left_closed(now).then_some(Op::Admit);
                 }
                 let armed = self.armed.is_some_and(|(armed, _)| armed == *epoch);
-                let ready = self.is_durable(self.goal_seq) && armed && self.lease_fits(*epoch, now);
+                let ready = self.is_durable(self.goal_seq) && armed && self.lease_fits(*epoch, now) && self.has_data_of(*epoch);
                 ready.then_some(Op::Promote { required_acks: *required_acks, timeline: self.timeline })
             }
             (Goal::Demote { epoch, prepared, .. }, What::Serving(live)) if live == *epoch => {

@@ -132,11 +132,16 @@ impl Member {
         if doomed || self.op.is_some() || self.appointed_at.is_none_or(|at| now.at_least_since(at) < patience) {
             return;
         }
+        self.decline(epoch, "it got no lease in time");
+    }
+
+    /// Vacates an epoch in which the server was never promoted.
+    pub(super) fn decline(&mut self, epoch: Epoch, why: &str) {
         if let Some((armed, _)) = self.armed.take() {
             self.out.push_back(Output::Disarm { epoch: armed });
         }
         self.holder.clear();
-        self.vacate(epoch, "it got no lease in time", None, None);
+        self.vacate(epoch, why, None, None);
     }
 
     fn fence_softly(&mut self, now: Clocks) {

@@ -7,8 +7,8 @@
 //! ```
 
 use super::{Exchange, Goal, Member, Op, OpOutcome, Server, What};
-use crate::EngineKind;
 use crate::time::Clocks;
+use crate::{EngineKind, Epoch};
 
 /// A restored server that did not start so often never will.
 const STARTS: u32 = 3;
@@ -39,6 +39,7 @@ impl Member {
         let exchange = match self.record.exchange {
             Some(begun) => begun,
             None => {
+                self.decline_for_swap();
                 let Some(wanted) = self.wanted_exchange() else { return Due::Nothing };
                 // On disk before the first file moves: else nobody knew afterwards which data these are.
                 self.exchange_seq = self.persist(|record| record.exchange = Some(wanted));
@@ -50,6 +51,25 @@ impl Member {
             return Due::Waits;
         }
         Due::Now(Op::TakeIn { now: self.record.life, life: exchange.life, new: exchange.new })
+    }
+
+    /// Whether its data directory is the one that counts in `epoch`. The coordinator may have chosen it by a report from before a swap.
+    pub(super) fn has_data_of(&self, epoch: Epoch) -> bool {
+        self.record.life == self.state.life && (self.state.epoch >= epoch || self.state.lives >= self.record.lives)
+    }
+
+    /// A swap waits until the epoch is vacated. No demotion does that for a promotion that has not begun.
+    fn decline_for_swap(&mut self) {
+        let (me, epoch) = (self.config.id, self.state.epoch);
+        if !self.state.names(me, epoch) || self.record.vacated >= epoch {
+            return;
+        }
+        let is_ordered = self.record.appointed.is_some_and(|(appointed, _)| appointed >= epoch);
+        let restores = self.state.restoring.as_ref().is_some_and(|restoring| restoring.member == me);
+        let has_other_data = matches!(self.goal, Goal::Serve { epoch: goal, .. } if goal == epoch) && !self.has_data_of(epoch);
+        if has_other_data || (restores && !is_ordered) {
+            self.decline(epoch, "its data directory must be swapped first");
+        }
     }
 
     fn wanted_exchange(&self) -> Option<Exchange> {

@@ -281,8 +281,7 @@ impl World {
                 let verdict = self.checks.epochs.committed(epoch);
                 self.checks.judge("epochs_grow", verdict);
                 self.judge_life(before.life, node_of(appointment.member));
-                // Whoever has forgotten meanwhile what it was chosen for will not open.
-                if !self.options.memory {
+                if !self.may_decline() {
                     self.holds_acknowledged(node_of(appointment.member), epoch);
                 }
                 let former = before.primary.as_ref();
@@ -314,6 +313,11 @@ impl World {
             },
             _ => {}
         }
+    }
+
+    /// Whether a member may have lost or swapped its data since it was chosen. Then its data are judged when it opens.
+    pub(super) fn may_decline(&self) -> bool {
+        self.options.memory || self.raft.newest().lives > 0
     }
 
     pub(super) fn holds_acknowledged(&mut self, node: usize, epoch: Epoch) {

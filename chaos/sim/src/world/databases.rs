@@ -92,7 +92,7 @@ impl World {
         let opened = self.checks.epochs.opened(me, epoch);
         let vacated = self.checks.vacated.writes(me, epoch);
         let promised = self.checks.promises.opens(me, epoch);
-        if self.options.memory {
+        if self.may_decline() {
             self.holds_acknowledged(node, epoch);
         }
         self.checks.judge("fenced_before_promote", fenced_before_promote::check(me, epoch, &able));

@@ -16,12 +16,16 @@ use crate::control::Control;
 use crate::options::Maintenance;
 use crate::server::{Data, WriteId};
 
+/// The agent stops asking for a switchover at this time.
+const GIVES_UP: u64 = 40_000 * MS;
+
 /// The operator's request, and the directories beside the data of the restoring member.
 #[derive(Default)]
 pub(super) struct Restores {
     swap: Option<Swap>,
     /// With the start of the agent that drew it.
     ticket: Option<(Ticket, u64)>,
+    /// Requests that have not led to a swap.
     requests: u64,
     backup: Option<Data>,
     /// Replaced data directories by incarnation, each with its server's GTID origin.
@@ -82,6 +86,7 @@ impl World {
                 swap.advance(&state, ticket)
             }
             (Next::Done, None) => Next::Refused("nothing is kept".to_owned()),
+            _ if self.now > GIVES_UP => Next::Refused("it has not become primary".to_owned()),
             (next, _) => next,
         }
     }
@@ -90,9 +95,6 @@ impl World {
         let node = node_of(swap.member);
         self.log(node, "restore", || format!("{outcome:?}"));
         self.restores.swap = None;
-        if self.raft.newest().lives > self.restores.requests {
-            self.checks.fail("one_swap_per_request", format!("{} swaps began", self.raft.newest().lives));
-        }
         self.coverage.note(match outcome {
             Next::Done if swap.undo => "swaps rolled back",
             Next::Done => "swaps done",
@@ -156,6 +158,10 @@ impl World {
         let (life, epoch) = (self.raft.newest().life, self.raft.newest().epoch);
         if life == before {
             return;
+        }
+        match self.restores.requests.checked_sub(1) {
+            Some(left) => self.restores.requests = left,
+            None => self.checks.fail("one_swap_per_request", format!("nobody asked for the swap in {epoch}")),
         }
         if self.options.durability != Durability::Async {
             let kept = self.restores.kept.get(&before).map(|(data, _)| data.held.clone()).unwrap_or_default();
