@@ -1,4 +1,4 @@
-//! Who has a place, and who gives way: decided by numbers alone, without a clock.
+//! Slot accounting and the choice of which connection to evict. Reads no clock.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

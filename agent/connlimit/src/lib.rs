@@ -1,15 +1,15 @@
-//! Places at a port: a flood of connections costs the flooder, and nobody else.
+//! Connection limits for a port, so that a connection flood hurts only its sender.
 //!
 //! ```text
-//!   accept ── enter(address) ──► Place ── stay() while it does something ── rest() ──► dropped: free again
+//!   accept ── enter(address) ──► Place ── stay() while active ── rest() ──► dropped: the slot is free
 //!                  │
-//!                  └─ all taken: the longest idle connection of whoever has most is sent away
+//!                  └─ no free slot: evict the longest idle connection of the client that has the most
 //! ```
 //!
-//! A connection that does something is never sent away; one that has said nothing yet, or nothing more, gives way to a newer one. So
-//! a health check gets in however many idle connections there are.
+//! An active connection is never evicted. An idle one, whether or not it has sent anything, yields to a newer one. A health check
+//! therefore gets in however many idle connections there are.
 //!
-//! Behind a door there may be [`Seats`], for those whom somebody else has to listen to until they have said who they are.
+//! [`Seats`] additionally limits the connections that are still authenticating with a backend.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

@@ -1,4 +1,4 @@
-//! Who sits, who stands in line, and who has sat for too long: decided by numbers alone, without a clock.
+//! The queue for login slots: tracks holders, waiters and overdue holders. Reads no clock.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! A few seats for those who have yet to say who they are. Others wait for their turn, and who sits too long gives way to them.
+//! Login slots for unauthenticated connections. Other connections queue, and evict one that holds its slot too long.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

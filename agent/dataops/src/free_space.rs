@@ -1,4 +1,4 @@
-//! Room for a copy beside a member that runs: its database and its agent write on meanwhile, and come first.
+//! Checks free disk space for a copy on a running member. Its database and agent keep writing, and have priority.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};

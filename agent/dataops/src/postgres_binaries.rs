@@ -1,4 +1,4 @@
-//! Where the old and the new version's programs are, and whether they are what they should be.
+//! Locates and checks the binaries of the old and the new PostgreSQL version.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! How far a long work is, for whoever waits: how much, how fast, how long still.
+//! Progress reports for long operations: amount done, rate and remaining time.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::sync::{Mutex, PoisonError};

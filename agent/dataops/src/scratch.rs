@@ -1,4 +1,4 @@
-//! Where copies are made that nobody keeps: beside the data, or in a folder of their own (`backup.scratch`). None of them stays.
+//! Scratch directories for temporary copies, next to the data or in `backup.scratch`. No copy is kept.
 
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -82,7 +82,7 @@ pub(crate) fn sweep(scratch: &Path, data: &Path) {
     let others = [".from", ".into"].map(|end| with_suffix(&with_suffix(data, end), LOCK));
     for path in ends.into_iter().chain(others) {
         if let Err(error) = remove_all(&path) {
-            tracing::warn!(%error, path = %path.display(), "A file of the backup stays until the next one");
+            tracing::warn!(%error, path = %path.display(), "Cannot remove a temporary backup file; it remains until the next backup");
         }
     }
 }
@@ -97,7 +97,10 @@ pub(crate) fn clear_leftovers(config: &Config) {
         let named = place(config, end).ok().map(|(path, _)| path).filter(|path| *path != own);
         for scratch in named.into_iter().chain([own]) {
             if let Err(error) = clear_leftover(&scratch) {
-                tracing::warn!(error = format!("{error:#}"), "What an earlier backup has left stays, and takes room");
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "Cannot remove the temporary files of an earlier backup; they still use disk space"
+                );
             }
         }
     }
@@ -114,7 +117,7 @@ fn clear_leftover(scratch: &Path) -> anyhow::Result<()> {
     }
     thread::sleep(BETWEEN);
     let Some(_alone) = lock(&path)? else { return Ok(()) };
-    tracing::info!(path = %scratch.display(), "What a backup that was ended has left is removed");
+    tracing::info!(path = %scratch.display(), "Removing the temporary files of an interrupted backup");
     all.iter().try_for_each(|path| remove_all(path).with_context(|| format!("cannot remove {}", path.display())))
 }
 

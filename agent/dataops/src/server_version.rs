@@ -1,4 +1,5 @@
-//! The programs that the member's server runs, against the server whose data they get: another series would change them for good.
+//! Compares the version of the member's binaries with that of the source server. A different major version would change the data
+//! irreversibly.
 
 use std::path::Path;
 use std::process::Command;

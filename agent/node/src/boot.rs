@@ -1,4 +1,4 @@
-//! Which start of the machine this is: its memory has nothing from before.
+//! The host's boot ID. When it changes, everything that was only in memory is lost.
 
 /// The kernel draws it at each start; the same in every container of a machine.
 const FILE: &str = "/proc/sys/kernel/random/boot_id";

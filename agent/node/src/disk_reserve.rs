@@ -1,7 +1,8 @@
-//! Room that the agent keeps for itself on the volume of its directory, which the database's server may fill.
+//! Disk space reserved for the agent on its volume, which the database server may fill.
 //!
-//! Without any it can write neither its log nor its promises, and ends; and nobody tells any more how full the volume is, which is what has
-//! it enlarged. An agent that finds no room at its start gives this back, and leaves it to itself for a while: the server would fill it.
+//! Without free space, the agent cannot write its Raft log or its record, and exits. It then stops reporting the disk usage that
+//! triggers volume expansion. An agent that starts on a full volume releases the reserve and delays the server's start, because
+//! the server would fill it.
 
 use std::fs::{self, File};
 use std::io;
@@ -35,7 +36,7 @@ pub fn open(directory: &Path) {
         return;
     }
     GIVEN.get_or_init(Instant::now);
-    tracing::error!(directory = %directory.display(), "The volume is full: the agent uses the room that it has kept for this; enlarge it");
+    tracing::error!(directory = %directory.display(), "The volume is full, so the agent released its disk reserve. Expand the volume");
 }
 
 /// Keeps the room from then on, as soon as there is enough.

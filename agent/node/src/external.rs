@@ -1,4 +1,4 @@
-//! What every member knows of the server outside, or of the other site: where it is, and how its server gets there.
+//! The address and connection settings of the external primary or the other site, which every member has.
 
 pub mod lineage;
 pub mod site;

@@ -1,4 +1,4 @@
-//! What the agent and the commands of a member both need: its configuration, its files and its server.
+//! A member's configuration, files and server access, shared by the agent and the commands.
 
 #![allow(missing_docs, reason = "internal to the `regent` binary")]
 

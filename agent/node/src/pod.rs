@@ -1,5 +1,5 @@
-//! The agent in a pod: its settings come from the environment that the injection webhook writes, and it tells the API server
-//! who is primary. With the API server away it runs and fails over as always.
+//! Support for running the agent in a pod. It reads its configuration from the environment that the injection webhook sets, and
+//! publishes the primary to the API server. It keeps running and can fail over while the API server is down.
 
 mod authority;
 pub mod bootstrap;
@@ -142,7 +142,7 @@ impl Tenure {
             match regent_kube::is_superfluous(&self.access, &self.pod).await {
                 Ok(over) => return over,
                 Err(error) => {
-                    tracing::warn!(%error, "Whether this pod will be made again is not known");
+                    tracing::warn!(%error, "Cannot determine whether this pod will be recreated");
                     if error.lasts() {
                         return false;
                     }

@@ -1,8 +1,8 @@
-//! Keeps a server's ports for it while it does not run.
+//! Reserves the server's ports while it is down.
 //!
-//! Linux gives an outgoing connection any free port from 32768 on, MySQL's 33062 among them, and no server can listen there until a minute
-//! after that connection's end. Even a knock at the port of a server that starts may get that very port, and is connected to itself.
-//! But Linux passes over a port that is bound. A socket that is bound and never listens refuses connections, and is in no server's way.
+//! Linux picks ephemeral ports from 32768 up, which includes MySQL's 33062. A server cannot listen on such a port until a minute
+//! after the connection closes. Even a probe of a starting server may get that port and connect to itself. Linux skips bound
+//! ports, however. A bound socket that never listens refuses connections and does not block the server.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

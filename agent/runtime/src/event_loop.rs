@@ -1,10 +1,10 @@
-//! The agent at work: one loop owns all decisions; everything slow happens in tasks around it and comes back as an event.
+//! The agent's event loop, which owns all decisions. Slow work runs in tasks, and the results return as events.
 //!
 //! ```text
 //!   peers, probes, supervisor, Raft ── Event ──► [ loop: Member, Coordinator ] ── outputs ──► tasks: SQL, RPC, disk
 //! ```
 //!
-//! The loop never waits for anything but its queue: a hung disk, server or peer cannot hold up a decision.
+//! The loop waits only for its queue, so a hung disk, server or peer cannot delay a decision.
 
 mod act;
 mod event;

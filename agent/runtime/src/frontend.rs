@@ -1,4 +1,4 @@
-//! What the HTTP API, the metrics and the router show of the agent.
+//! The agent's interface to the HTTP API, the metrics and the router.
 
 pub(crate) mod api_bridge;
 pub(crate) mod api_certificates;

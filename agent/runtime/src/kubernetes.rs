@@ -1,4 +1,4 @@
-//! The loop's side: what it tells publisher and recorder. Nothing here waits.
+//! Passes updates from the event loop to the Kubernetes publisher and Event recorder. Never blocks.
 
 pub(crate) mod events;
 
@@ -90,7 +90,7 @@ impl KubernetesReporter {
                 if let Err(error) = bootstrap::forget(&directory) {
                     tracing::warn!(
                         error = format!("{error:#}"),
-                        "The founding's nonce stays; harmless while the Raft log is there"
+                        "Cannot remove the bootstrap nonce; this is harmless while the Raft log exists"
                     );
                 }
             });

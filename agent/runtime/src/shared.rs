@@ -1,4 +1,4 @@
-//! What the loop and the tasks around it share.
+//! State shared by the event loop and its tasks.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};

@@ -1,14 +1,16 @@
-//! The server outside, for which this cluster stands by: whoever leads speaks for it, as an agent of its own would. Once the cluster has
-//! taken over, its primary sees to it that the other one stays closed: whoever leads then may be a witness, which speaks to no server.
+//! Manages the external primary of a standby cluster. The Raft leader acts as its agent.
+//!
+//! After the cutover, the cluster's primary keeps it fenced, because the leader may then be a witness, which connects to no
+//! server.
 //!
 //! ```text
-//!   look, again and again ──► a report to the coordinator: what it holds, what is wrong
-//!   Demote ──► closed ──► Vacate{its last position}, agreed on ──► the coordinator has a member appointed
-//!   it is to serve, and was closed by an agent ──► opened
+//!   poll ──► report its position and problems to the coordinator
+//!   Demote ──► fence ──► Vacate{its last position}, committed ──► the coordinator promotes a member
+//!   it should accept writes, but an agent fenced it ──► unfence
 //! ```
 //!
-//! An agent that was replaced as leader without knowing it changes nothing: whoever closes the server ends all other sessions, and who
-//! comes later asks a majority first. Of another site ([`regent_node::external::site`]) each change carries the epoch there that it is for.
+//! A stale leader cannot change the server: fencing ends all other sessions, and a later session first checks with a majority.
+//! For another site ([`regent_node::external::site`]), each change names the epoch of that site to which it applies.
 
 mod after_cutover;
 mod cutover;

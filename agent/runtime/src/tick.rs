@@ -1,4 +1,4 @@
-//! Whatever looks now and then looks together with the others: to wake costs an idle agent more than the look.
+//! Aligns periodic tasks to a common tick, because a wakeup costs an idle agent more than the task itself.
 
 use std::sync::OnceLock;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! When the next base is due. Pure.
+//! The base backup schedule. Pure.
 
 use jiff::{SignedDuration, Timestamp};
 use regent_archive::Schedule;

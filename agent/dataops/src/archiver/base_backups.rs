@@ -1,4 +1,4 @@
-//! Bases at their hour, each by a process of its own: `regent backup`. A run that dies or hangs blocks no other.
+//! Runs scheduled base backups, each as a `regent backup` process, so that a crashed or hung run blocks no other.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

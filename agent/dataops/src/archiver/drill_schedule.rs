@@ -1,4 +1,4 @@
-//! When the next restore drill is due. Pure.
+//! The restore drill schedule. Pure.
 
 use jiff::{SignedDuration, Timestamp};
 use regent_archive::Schedule;

@@ -1,4 +1,4 @@
-//! What the store has, as people look at it. Pure.
+//! The listing of the backup repository that users see. Pure.
 
 use jiff::{SignedDuration, Timestamp};
 use regent_archive::Catalogue;

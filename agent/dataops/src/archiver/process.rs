@@ -1,4 +1,4 @@
-//! The archive process as a child of `regent run`: started again when it has ended, ended with the agent.
+//! Runs the archiver as a child of `regent run`. It is restarted when it exits, and stops with the agent.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};

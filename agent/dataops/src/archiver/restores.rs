@@ -1,13 +1,13 @@
-//! Restores in place that the agent beside was asked for: made here, where the keys of the store and the server's programs are.
+//! Runs in-place restores for the local agent, because the archiver has the repository credentials and the server binaries.
 //!
 //! ```text
 //!   agent ── restore-wish.json ──► this process ── `regent restore --beside …` ──► <data>.restored
-//!     ▲                                               │ in its own words
+//!     ▲                                               │ its output
 //!     └───── restore-told.json, restore.log ◄─────────┘
 //! ```
 //!
-//! A newer wish ends an older one. What was not ended when this process was killed begins anew with the next one, and is given up when that
-//! has happened too often.
+//! A newer request cancels an older one. If the archiver is killed, the next one restarts the unfinished restore, up to a limited
+//! number of attempts.
 
 use std::ffi::OsString;
 use std::fs;
@@ -100,7 +100,7 @@ async fn serve(words: Vec<OsString>, home: PathBuf) {
             match Running::start(&wanted, &words, &home) {
                 Ok(begun) => running = Some(begun),
                 Err(error) => {
-                    tracing::error!(error = format!("{error:#}"), "A restore cannot begin");
+                    tracing::error!(error = format!("{error:#}"), "Cannot start the restore");
                     let _unsaid = create_shared(&home.join(SAID)).and_then(|mut said| write!(said, "{error:#}"));
                     end(wanted.id, false, &home);
                 }
@@ -114,7 +114,7 @@ async fn serve(words: Vec<OsString>, home: PathBuf) {
             Ok(None) => sleep(LOOK).await,
             ended => {
                 let good = ended.ok().flatten().is_some_and(|status| status.success());
-                tracing::info!(good, "A restore has ended");
+                tracing::info!(good, "Restore ended");
                 end(run.id, good, &home);
                 running = None;
             }
@@ -136,7 +136,7 @@ impl Running {
     fn start(wanted: &RestoreRequest, words: &[OsString], home: &Path) -> anyhow::Result<Self> {
         Begun::again(wanted.id, home)?;
         let args = wanted.args();
-        tracing::info!(?args, "A restore begins");
+        tracing::info!(?args, "Starting a restore");
         let said = create_shared(&home.join(SAID)).with_context(|| format!("cannot write in {}", home.display()))?;
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("restore").args(words).arg("--beside").arg("--bound-to").arg(std::process::id().to_string());

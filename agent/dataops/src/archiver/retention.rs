@@ -1,8 +1,9 @@
-//! What is in the store is looked at, and what is too old removed, beside the log and never before it: with many names that takes minutes.
+//! Backup retention: lists the repository and deletes expired backups. This can take minutes, so it runs concurrently with WAL or
+//! binlog archiving and never delays it.
 //!
 //! ```text
-//!   <cluster>/<id>       an earlier life: kept as long as everything else, and not for ever
-//!            /<id>-1     the data that the cluster has ─► bases, instants that can be had, whether the log follows
+//!   <cluster>/<id>       an earlier data incarnation: expires under the same retention
+//!            /<id>-1     the current data ─► base backups, recovery window, continuity of the archive
 //! ```
 
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! How the backups are, for people: `backup.json` in the agent's directory, which the agent shows.
+//! Writes the backup status, which the agent displays, to `backup.json` in the agent's directory.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -74,7 +74,7 @@ async fn write(file: &Path, now: &BackupStatus) {
     let (path, text) = (file.to_owned(), serde_json::to_vec(now).unwrap_or_default());
     let write = move || regent_sys::file::write_shared(&path, text);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
-        tracing::warn!(%error, path = %file.display(), "How the backups are was not written");
+        tracing::warn!(%error, path = %file.display(), "Cannot write the backup status");
     }
 }
 

@@ -1,10 +1,10 @@
-//! A base: a copy that was started, read and stopped before it counts, and promoted and written to afterwards.
+//! Takes and verifies a base backup. The copy is started, read and stopped before the upload, then promoted and written to.
 //!
 //! ```text
-//!   donor ─ copy ─► scratch ─ start, read all, stop ─► store ─► promote, write, read ─► "verified" ─► removed
+//!   donor ─ copy ─► scratch ─ start, read all, stop ─► upload ─► promote, write, read ─► "verified" ─► removed
 //! ```
 //!
-//! Until it is stored the copy stays on its history: else the log that is archived later would not fit on it.
+//! Promotion comes after the upload. Otherwise the copy would diverge, and WAL or binlog archived later would not apply to it.
 
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};

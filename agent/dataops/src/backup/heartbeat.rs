@@ -1,4 +1,4 @@
-//! Whether a backup comes further. Its process touches a file when it does, and whoever has started it ends it only after a long silence.
+//! The backup heartbeat. The backup process touches a file as it makes progress, and its parent ends it only after a long stall.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};

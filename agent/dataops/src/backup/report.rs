@@ -1,5 +1,5 @@
-//! What the process of a backup has asked of the store, and why it has failed, on their way to the archive process that tells people.
-//! Nothing waits for them.
+//! Passes a backup process's repository request counts and failure reason to the archiver, which reports them. Nothing waits for
+//! this.
 
 use std::path::Path;
 

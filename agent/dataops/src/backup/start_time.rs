@@ -1,4 +1,4 @@
-//! The first instant to which a copy can be brought, by the clock of the primary: that of the machine that makes it may be another.
+//! The earliest recovery time of a base backup. It uses the primary's clock, because the backup host's clock may differ.
 
 use std::time::Duration;
 

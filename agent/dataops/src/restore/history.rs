@@ -1,4 +1,4 @@
-//! Whose backups are meant where nobody names them: those of the cluster that this member belongs to, and no others of its name.
+//! Selects the default backup history: that of this member's cluster, never that of another cluster with the same name.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
-//! A backup is brought back beside the data of a member that runs: the cluster serves on, and takes it in when it is ready.
+//! Restores a backup next to the data of a running member. The cluster keeps serving, and swaps it in when it is ready.
 //!
 //! ```text
-//!   <data>.restored   ready, checked by its position        <data>.life-0   what the member had before it took that in
+//!   <data>.restored   ready, position verified        <data>.life-0   the pre-restore data
 //! ```
 
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Which backup a wish is fulfilled with: known from the catalogue alone, before anything is copied.
+//! Selects the backup for a recovery target. It uses only the catalogue, before anything is downloaded.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! A private server takes an archived log up to a wish, and shows by its position that it has it.
+//! Replays archived WAL or binlog on a temporary server up to the recovery target, and verifies the position reached.
 
 mod watch;
 
@@ -118,7 +118,7 @@ async fn to_the_end(
             Ok(held) => return Ok(held),
             // What it said at its end, or while it stood, is in its next start.
             Err(error) if attempt < STARTS && server.engine().renew(made).start != given => {
-                tracing::info!(%error, "The server is started again with what it needs");
+                tracing::info!(%error, "Restarting the temporary server with the parameters that recovery requires");
                 server.stop().await?;
             }
             Err(error) => return Err(error.into()),

@@ -1,12 +1,12 @@
-//! A restore in place keeps what a member had, until somebody lets it go.
+//! Keeps the pre-restore data of an in-place restore until the user confirms the restore.
 //!
 //! ```text
 //!   <data>, <directory>  ── set ──►  <data>.before, <directory>.before  ── done ──► removed
 //!                        ◄─ undo ──
 //! ```
 //!
-//! The cluster that was is over with it: a restored one is founded anew, and no member may belong to both. So all agents are stopped
-//! first, and each member lets go of the old directories.
+//! The restore bootstraps a new cluster, and no member may belong to both the old and the new one. All agents are therefore
+//! stopped first, and each member sets its old directories aside.
 
 mod homes;
 

@@ -1,4 +1,4 @@
-//! Where the database is restored to: looked at before anything is copied, and empty again when it fails.
+//! The target directory of a restore. It is checked before anything is copied, and emptied if the restore fails.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

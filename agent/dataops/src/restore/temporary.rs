@@ -1,4 +1,4 @@
-//! A whole backup, restored beside the live data for one piece of work.
+//! A temporary restore of a whole backup next to the live data, for a single operation.
 
 use anyhow::Context as _;
 use regent_core::MemberId;

@@ -1,13 +1,12 @@
-//! A copy of a directory whose server writes on, and once that is stopped the rest: so its writes end for what has changed meanwhile, and
-//! not for all that there is.
+//! Incremental copy of a live data directory. Downtime depends on how much changed during the copy, not on the total size.
 //!
 //! ```text
-//!   the server runs      all files, none of which counts ──► copy; again those that differ, round after round
-//!   the server is down   those that differ ──► copy: now it is the data
+//!   server running   copy all files, then the changed ones, in rounds ──► inconsistent copy
+//!   server stopped   copy the changed files ──► consistent copy
 //! ```
 //!
-//! Whether one differs tells its time. A copy gets that of its file only if nobody had written there for a while, by the clock of the volume:
-//! else the next write could leave the same time.
+//! Changes are detected by modification time. A copy gets its source's time only if the source has been unchanged for a while, by
+//! the volume's clock. Otherwise the next write could leave the same timestamp.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};

@@ -1,9 +1,9 @@
-//! An upgrade of a member that runs, in a pod that has the programs of both versions: its agent says when.
+//! Major upgrade of a running member, in a pod with the binaries of both versions. The agent triggers each step.
 //!
 //! ```text
-//!   rehearse   a copy of the server ─► upgraded, read ─► removed, and how long it took is written down
-//!   begin      a copy of the files, while the server writes on
-//!   end        the server is stopped: the files that have changed ─► upgraded ─► <data>.restored, which the member takes in
+//!   rehearse   clone the server ─► upgrade, read ─► remove the clone, record the duration
+//!   begin      copy the files while the server accepts writes
+//!   end        server stopped: copy the changed files ─► upgrade ─► <data>.restored, which the member swaps in
 //! ```
 
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! The two directories beside the data in which an upgrade is done, and what is done there.
+//! The two working directories of a major upgrade, next to the data, and the steps that run in them.
 
 use std::ffi::OsStr;
 use std::fs;

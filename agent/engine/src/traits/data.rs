@@ -13,23 +13,24 @@ use crate::{
 /// Copies a data directory between members.
 #[async_trait]
 pub trait Reclone: Send + Sync {
-    /// Makes a complete copy of the donor beside the data directory (`<data>.new`), reporting progress to `host`; the caller
-    /// swaps it in. Works with an empty or broken data directory too. The local server is stopped when this is called and
-    /// is stopped when it returns; the copy, when started, is read-only and detached.
+    /// Clones the donor into `<data>.new` and reports progress to `host`. The caller swaps the clone in.
+    ///
+    /// Also works if the data directory is empty or corrupt. The local server is stopped before and after the call. The clone
+    /// starts read-only and detached.
     ///
     /// # Errors
-    /// The donor refused, there is no room (checked first), or a tool failed. The old directory is untouched.
+    /// The donor refused, disk space is insufficient (checked first), or a tool failed. The old directory is untouched.
     async fn reclone(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError>;
 
-    /// The job that streams a copy of the *local* server to `stdout` (a FIFO), where [`crate::traits::Reclone::reclone`] on the other side
-    /// needs one (MariaDB); `None` where the donor's server serves copies itself.
+    /// The job that streams a clone of the *local* server to `stdout` (a FIFO), for the recipient's [`Reclone::reclone`]
+    /// (MariaDB). `None` if the donor's server serves clones itself.
     fn donation(&self, stdout: &std::path::Path) -> Option<Job>;
 
-    /// Called before the job of [`crate::traits::Reclone::donation`] runs, and when it has ended: a replica may have to apply in another way meanwhile
-    /// (MariaDB).
+    /// Adjusts the donor before and after the [`Reclone::donation`] job. A MariaDB replica may need a different apply mode while
+    /// the job runs.
     ///
     /// # Errors
-    /// No copy can be given now.
+    /// The server cannot be a donor now.
     async fn donates(&self, begins: bool, deadline: Duration) -> Result<(), EngineError>;
 }
 
@@ -39,39 +40,39 @@ pub trait Backup: Send + Sync {
     /// Restores one database or table, and compares the copy.
     fn partial_restore(&self) -> &dyn PartialRestore;
 
-    /// What a private server of this engine can be asked besides; `None` where there are no bases of it yet.
+    /// Additional operations on a temporary server. `None` if the engine does not support base backups yet.
     fn alone(&self) -> Option<&dyn TemporaryOps>;
 
-    /// How data come to the next major version; `None` where a newer server takes them as they are.
+    /// The major upgrade procedure. `None` if a newer server accepts the data as they are.
     fn successor(&self) -> Option<&dyn MajorUpgrade>;
 
-    /// Has the server keep the log that the backups lack, as long as it can afford that; without backups (`None`) only what its settings
-    /// say. On primaries and replicas alike.
+    /// Retains unarchived WAL or binlog on a primary or replica, as far as disk space allows. Without backups (`None`), only the
+    /// database parameters determine retention.
     ///
     /// # Errors
-    /// As [`crate::traits::Health::status`]; to be repeated.
+    /// As [`crate::traits::Health::status`]. Retry.
     async fn keep_log(&self, stored: Option<&Stored>, deadline: Duration) -> Result<(), EngineError>;
 }
 
 /// Takes over data that Regent did not create.
 #[async_trait]
 pub trait Import: Send + Sync {
-    /// Makes data its own that Regent did not make and that were stopped in order: what a first database has of Regent's, accounts of
-    /// `members` included. All that people have in them stays as it is. Leaves the server stopped; safe to repeat.
+    /// Adopts the data of a cleanly stopped server: adds the objects that Regent creates at bootstrap, including the accounts of
+    /// `members`. User data are unchanged. Leaves the server stopped. Safe to repeat.
     ///
     /// # Errors
-    /// The server does not start with these settings, in its words, or refused a statement.
+    /// The server does not start with these parameters (the error quotes it), or rejected a statement.
     async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &Heritage) -> Result<(), EngineError>;
 
-    /// Takes out of the data what [`crate::traits::Import::adopt`] has made, for the old server. Leaves the server stopped.
+    /// Removes what [`Import::adopt`] created, for a rollback to the old server. Leaves the server stopped.
     ///
     /// # Errors
     /// As [`crate::traits::Import::adopt`].
     async fn give_back(&self, host: &dyn Host, old: &Heritage) -> Result<(), EngineError>;
 
-    /// A server outside of the cluster, for which this one's stands by; `None` where that cannot be.
+    /// The external primary that this cluster is a standby of. `None` if unsupported.
     fn outside(&self, place: &Place) -> Option<Box<dyn ExternalServer>>;
 
-    /// A server outside that the cluster with this id follows by logical replication; `None` where that cannot be.
+    /// The source server that the cluster with this id follows by logical replication. `None` if unsupported.
     fn logical(&self, place: &Place, cluster_id: &str) -> Option<postgres::Logical>;
 }

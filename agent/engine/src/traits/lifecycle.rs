@@ -11,54 +11,54 @@ use crate::{EngineError, Host};
 /// Creates, starts and stops the server.
 #[async_trait]
 pub trait Lifecycle: Send + Sync {
-    /// Called before each [`crate::traits::Lifecycle::start`]: finds out what that depends on (PostgreSQL: the version of the server's programs).
+    /// Detects what [`Lifecycle::start`] depends on (PostgreSQL: the version of the binaries). Called before each start.
     ///
     /// # Errors
-    /// [`crate::Fault::Refused`]: this version cannot work; nothing was touched.
+    /// [`crate::Fault::Refused`]: this version is unsupported. Nothing was changed.
     async fn prepare_start(&self, host: &dyn Host) -> Result<(), EngineError>;
 
-    /// Tells what replicas' acknowledgements say, for the next [`crate::traits::Lifecycle::start`]: MySQL's defaults depend on it.
+    /// Sets the replica acknowledgement mode for the next [`Lifecycle::start`]. MySQL's defaults depend on it.
     fn note_acknowledge(&self, acknowledge: regent_core::settings::Acknowledge);
 
-    /// How to start the server: read-only, detached, closed to clients, on the files as they are.
+    /// The request that starts the server on the existing files: read-only, detached and closed to clients.
     fn start(&self) -> Start;
 
-    /// Starts a server by `start` while another member serves that holds `successor`. MySQL and MariaDB first give up what this server made
-    /// beyond that, where they can: nobody acknowledged it, and it would cost a copy.
+    /// Starts the server with `start` while another member is primary at position `successor`. MySQL and MariaDB first discard
+    /// local transactions beyond it, if possible. Those were never acknowledged, and would force a reclone.
     ///
     /// # Errors
     /// The supervisor refused.
     async fn start_behind(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError>;
 
-    /// How to stop a server that is fenced or replicates.
+    /// The shutdown mode for a fenced server or a replica.
     fn stop_mode(&self) -> StopMode;
 
-    /// Initialises an empty data directory: the database, the accounts of `members` and the application's account, all
-    /// without a trace in the GTID history; leaves the server stopped. Called on one member, once in a cluster's life.
+    /// Initialises an empty data directory with the database, the accounts of `members` and the application account. Generates no
+    /// GTIDs and leaves the server stopped. Called on one member, once, at bootstrap.
     ///
     /// # Errors
     /// The directory is not empty, the tool is missing or failed, or the disk is full.
     async fn initialise(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError>;
 
-    /// The end of the history of a *stopped* server, where it can be read without the server (PostgreSQL, after a clean
-    /// stop); `None` else.
+    /// Reads the final position of a *stopped* server (PostgreSQL, after a clean shutdown). `None` if it cannot be read offline.
     ///
     /// # Errors
     /// The tool failed.
     async fn stopped_position(&self, host: &dyn Host) -> Result<Option<Position>, EngineError>;
 
-    /// Called once after each start of the server, before anything else is asked of it: makes good what the server itself would
-    /// lose (MariaDB: applies relay logs that it would throw away, gives a fresh copy its position). Nothing to do elsewhere.
+    /// Recovers state that the server would otherwise lose. Called once after each start, before any other request.
+    ///
+    /// Only MariaDB needs it, to apply relay logs that the server would discard and to set the position of a fresh clone.
     ///
     /// # Errors
-    /// What was received may be lost if the server is asked to follow now: repeat it, and answer no freeze.
+    /// Following a primary now could lose received transactions. Retry, and answer no freeze until it succeeds.
     async fn recover(&self, host: &dyn Host, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Ends the kept connections that stand idle; they are made again when they are needed. A MySQL server that shuts down waits
-    /// many seconds for clients to leave, the agent included.
+    /// Closes idle persistent connections, which reopen on demand. At shutdown, MySQL waits many seconds for clients to
+    /// disconnect, including the agent.
     fn disconnect(&self);
 
-    /// Prepares a fast stop: `CHECKPOINT` (PostgreSQL), flush of dirty pages started. Harmless, may take long.
+    /// Prepares a fast shutdown: runs `CHECKPOINT` (PostgreSQL) or starts flushing dirty pages. Harmless, but may be slow.
     ///
     /// # Errors
     /// As [`crate::traits::Health::status`].

@@ -10,65 +10,72 @@ use crate::{Attached, Demoted, EngineError, Held, Host, SyncRule, Upstream, Writ
 /// Changes the role of the server in a failover or a switchover.
 #[async_trait]
 pub trait Replication: Send + Sync {
-    /// Stops receiving, for good: a restart of the server does not receive either. With `reach`, receives first until it
-    /// holds that position (or the deadline, minus what the rest needs, is over). Then tells what it holds: received or
-    /// executed, and what a restart holds as well. MariaDB drains its applier first, PostgreSQL replays its local WAL. Also on a former primary that was
-    /// restarted detached, and on a server that never received.
+    /// Stops receiving, even across a server restart, and returns the position held: received or executed, and retained after a
+    /// restart.
+    ///
+    /// With `reach`, it first receives up to that position, or until the deadline leaves only enough time for the remaining
+    /// steps. MariaDB first drains its applier, and PostgreSQL replays its local WAL. Also works on a former primary that was
+    /// restarted detached, and on a server that never replicated.
     ///
     /// # Errors
-    /// The receiver could not be stopped: nothing may be concluded.
+    /// The receiver could not be stopped. The caller must assume nothing.
     async fn freeze(&self, host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<Held, EngineError>;
 
-    /// Receives from `upstream`; its history must contain ours. Also sets what a later promotion needs. Repeating it with
-    /// other flags changes them (and restarts the receiver where that is needed for them to be in force).
+    /// Replicates from `upstream`, whose history must contain the local one, and prepares for a later promotion. A repeated call
+    /// applies changed flags, restarting the receiver if necessary.
     ///
     /// # Errors
-    /// [`crate::Fault::Diverged`] when the histories have parted or the source no longer has what we lack: reclone.
+    /// [`crate::Fault::Diverged`]: the histories have diverged, or the source no longer has the missing transactions. Reclone.
     async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Becomes writable: applies everything received, stops being a replica, puts the wait for `rule` in force *before* writes
-    /// open, opens writes, opens to clients, verifies with a local write that waits for nobody. Then, not on the critical path,
-    /// cleans up; returns as soon as it is writable and verified.
+    /// Promotes the server to primary.
+    ///
+    /// It applies everything received, stops replicating, and enforces `rule` *before* enabling writes. It then admits clients,
+    /// verifies with a local write that waits for no replica, and returns. Cleanup follows off the critical path.
     ///
     /// # Errors
     /// The outcome is unknown unless [`crate::Fault::is_refusal`]: the caller kills the server.
     async fn promote(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError>;
 
-    /// First half of a switchover on the primary: stops new writes, lets commits in flight reply, closes client sessions and
-    /// refuses new ones. Replicas stay attached.
-    /// Says whether the server must be stopped to make the position final (PostgreSQL: stop it with [`crate::traits::Lifecycle::stop_mode`],
-    /// then [`crate::traits::Lifecycle::stopped_position`]), or is fenced now, with its final position.
+    /// Demotes the primary, as the first half of a switchover. Blocks new writes, lets in-flight commits reply, closes client
+    /// sessions and refuses new ones. Replicas stay attached.
+    ///
+    /// Returns either the final position of the fenced server, or that the position is final only after a shutdown (PostgreSQL).
+    /// In that case, stop it with [`crate::traits::Lifecycle::stop_mode`], then call
+    /// [`crate::traits::Lifecycle::stopped_position`].
     ///
     /// # Errors
-    /// [`crate::Fault::is_refusal`]: nothing has changed, writes are open (a long transaction holds a lock: it is named).
+    /// [`crate::Fault::is_refusal`]: nothing changed, and the server accepts writes. The error names the long transaction that
+    /// holds a lock.
     async fn demote(&self, deadline: Duration) -> Result<Demoted, EngineError>;
 
-    /// Fences without releasing a commit that waits: ends client sessions and makes the server read-only. `Ok` means that
-    /// nothing can be acknowledged to a client any more.
+    /// Fences the server without releasing waiting commits: ends client sessions and makes it read-only. After `Ok`, no write can
+    /// be acknowledged to a client.
     ///
     /// # Errors
-    /// Any: the caller kills the server.
+    /// The caller kills the server on any error.
     async fn soft_fence(&self, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Opens a replica that is known to be on the current history to (read-only) clients, or closes it.
+    /// Allows or blocks read-only clients on a replica that is known to be on the current history.
     ///
     /// # Errors
-    /// The server did not take it.
+    /// The server did not apply the change.
     async fn admit_clients(&self, open: bool, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Closes the TCP sessions of clients on a read-only server, including those of privileged accounts. Does nothing on a writable one.
+    /// Closes the TCP sessions of clients on a read-only server, including those of privileged accounts. Does nothing on a
+    /// writable one.
     ///
     /// # Errors
-    /// As [`crate::traits::Health::status`]; to be repeated.
+    /// As [`crate::traits::Health::status`]. Retry.
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError>;
 
-    /// What [`crate::traits::Replication::demote`] would wait for now.
+    /// The writers that [`Replication::demote`] would wait for now.
     ///
     /// # Errors
     /// As [`crate::traits::Health::status`].
     async fn writers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError>;
 
-    /// The client sessions that probably keep this replica from applying; empty when it waits for none.
+    /// The client sessions that probably block replay on this replica. Empty if it waits for none.
     ///
     /// # Errors
     /// As [`crate::traits::Health::status`].
@@ -84,22 +91,23 @@ pub trait SyncReplication: Send + Sync {
     /// As [`crate::traits::Health::status`].
     async fn attached(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError>;
 
-    /// Puts the rule in force for every later commit; `SyncRule::none()` releases the commits that wait.
+    /// Enforces the rule for all later commits. `SyncRule::none()` releases waiting commits.
     ///
     /// # Errors
-    /// The server did not take it: the old rule may be in force.
+    /// The server did not apply the change. The old rule may still be in effect.
     async fn set_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Proves that the rule is in force for everything that was written before this call: MySQL family: one binlogged
-    /// marker is acknowledged; PostgreSQL: walsenders and checkpointer have it, one commit waits and returns. Then the
-    /// position, read after that: the floor.
+    /// Confirms that the rule covers everything written before this call, then reads the minimum promotion position.
+    ///
+    /// MySQL and MariaDB wait until a binlogged marker is acknowledged. PostgreSQL waits until the walsenders and the
+    /// checkpointer have the rule, and one synchronous commit returns.
     ///
     /// # Errors
     /// [`crate::Fault::Timeout`]: no replica acknowledged in time; the rule may be in force.
     async fn confirm_rule(&self, deadline: Duration) -> Result<Position, EngineError>;
 
-    /// Makes it impossible for this member's server to acknowledge: locks its replication account without a trace in the
-    /// history, ends its stream, sees it gone.
+    /// Prevents the member's server from acknowledging commits. Locks its replication account without a trace in the history,
+    /// ends its stream, and confirms that the stream is gone.
     ///
     /// # Errors
     /// It may still acknowledge.

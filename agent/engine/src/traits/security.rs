@@ -8,46 +8,47 @@ use crate::{Certificate, EngineError, Host, Passwords, Renewal, ReplicationTls, 
 
 /// Changes the passwords of database accounts.
 pub trait Accounts: Send + Sync {
-    /// How to start a server once that refuses the passwords of the configuration, so that it takes them from then on: for data that are
-    /// known to be this cluster's, whose own passwords are lost. `made` is the one that was made for the cluster's application: accounts
-    /// of people's that the configuration gives it get it too, and others stay as they are.
+    /// The one-time start that resets the server's passwords to the configured ones. Only for data that are known to belong to
+    /// this cluster and whose passwords are lost.
+    ///
+    /// `made` is the generated application password. User accounts configured with it are reset too. Others are unchanged.
     fn renew(&self, made: &Secret) -> Renewal;
 
-    /// How passwords are changed while the server runs.
+    /// Online password rotation for Regent's accounts.
     fn passwords(&self) -> &dyn Passwords;
 
-    /// The same for people's accounts.
+    /// Online password rotation for user accounts.
     fn people(&self) -> &dyn UserAccounts;
 }
 
 /// Manages the certificate of the server, and TLS between members.
 #[async_trait]
 pub trait Tls: Send + Sync {
-    /// Who this server is to those of other members, and they to it.
+    /// The TLS identities by which this server and those of other members verify each other.
     fn wire(&self) -> &ReplicationTls;
 
-    /// Looks at the certificate that the server shows to whoever connects. Where people have said nothing of TLS, it shows the member's
-    /// own from then on ([`ReplicationTls::certify`]), as far as that goes without a restart (PostgreSQL).
+    /// Reads the certificate that the server presents. If the user has not configured TLS, switches it to the member's own
+    /// ([`ReplicationTls::certify`]), where that needs no restart (PostgreSQL).
     ///
     /// # Errors
-    /// Nothing is known: ask again.
+    /// The state is unknown. Retry.
     async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError>;
 
-    /// Has the running server show another certificate of the member's own, without an interruption. MySQL makes its own.
+    /// Installs a new member certificate on the running server, without interruption. MySQL generates its own.
     ///
     /// # Errors
-    /// It may show the old one still.
+    /// The server may still present the old certificate.
     async fn renew_certificate(&self, host: &dyn Host, new: Certificate, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Has the running server send this chain for the certificate that it has generated itself (MySQL). The key stays.
+    /// Replaces the chain that the running server sends with its self-generated certificate (MySQL). The key is unchanged.
     ///
     /// # Errors
     /// It may still send the old chain.
     async fn replace_chain(&self, host: &dyn Host, chain: String, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Whether members' accounts are let in by TLS only. MySQL and MariaDB: only on a writable server.
+    /// Sets whether member accounts require TLS. MySQL and MariaDB must be writable for this.
     ///
     /// # Errors
-    /// It may be as before.
+    /// The previous setting may still apply.
     async fn demand_tls(&self, host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError>;
 }

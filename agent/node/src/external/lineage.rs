@@ -1,5 +1,5 @@
-//! `site.json` in the agent's directory: whose data its server holds that follows another site ([`regent_core::line`]). Where it is lost only
-//! positions tell whether they have parted.
+//! The data lineage of a server that follows another site ([`regent_core::line`]), stored as `site.json` in the agent's
+//! directory. If the file is lost, only positions can reveal divergence.
 
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
@@ -35,8 +35,8 @@ impl LineFile {
         // A disk that hangs holds up nothing but this task.
         match tokio::task::spawn_blocking(move || write_private(&path, &text)).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, path = %self.path.display(), "Whose data these are was not written"),
-            Err(error) => tracing::warn!(%error, "Whose data these are was not written"),
+            Ok(Err(error)) => tracing::warn!(%error, path = %self.path.display(), "Cannot write the data lineage"),
+            Err(error) => tracing::warn!(%error, "Cannot write the data lineage"),
         }
         *self.held.write().unwrap_or_else(PoisonError::into_inner) = line;
     }

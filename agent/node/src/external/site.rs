@@ -1,13 +1,13 @@
-//! The other site: a whole cluster of Regent's as the server outside, known by its API.
+//! The other site: a Regent cluster that acts as the external primary, reached through its API.
 //!
 //! ```text
-//!   GET /cluster, each second ──► who serves there: asked by SQL, as any server outside
-//!                              └► a replica of that one's: the members here receive from it
-//!   POST /hand-over ──► nobody writes there any more, and it follows this cluster        POST /take-back ──► it goes on as before
+//!   GET /cluster, each second ──► its primary: queried by SQL, like any external primary
+//!                              └► one of its replicas: the local members replicate from it
+//!   POST /hand-over ──► it stops writes and follows this cluster        POST /take-back ──► it resumes writes
 //! ```
 //!
-//! Members receive from a replica, as what that one holds outlives its primary. A primary sends what nobody has acknowledged yet, and
-//! whoever had that would have to be copied anew after a failover there.
+//! Members replicate from a replica, because its data survive the loss of its primary. A primary also sends unacknowledged
+//! transactions, and a member that received them would need a reclone after a failover there.
 
 mod servers;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Tells the controller by which CA it knows this cluster's agents, as soon as that changes.
+//! Publishes the agents' CA for the controller whenever it changes.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ async fn publish(ca: PathBuf, namespace: String, cluster: String, access: Arc<Ac
             match publish_authority(&access, (&namespace, &cluster), &certificates, super::OTHER_TIME).await {
                 Ok(written) => {
                     if written {
-                        tracing::info!("ConfigMap {cluster}-regent says by which CA agents are known");
+                        tracing::info!("Published the agents' CA in ConfigMap {cluster}-regent");
                     }
                     told = Some(certificates);
                 }

@@ -1,4 +1,4 @@
-//! Whether this member founds the cluster: the first pod with an empty directory, if nobody has claimed the record.
+//! Selects the bootstrap member: the first pod, if its directory is empty and the bootstrap record is unclaimed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -41,11 +41,11 @@ pub(super) async fn is_founder(environment: &Environment, access: &Access) -> an
     loop {
         let error = match claim(access, (namespace, cluster), &nonce, &leading, super::OTHER_TIME).await {
             Ok(Founding::Ours) => {
-                tracing::info!(cluster, "This member founds the cluster");
+                tracing::info!(cluster, "This member bootstraps the cluster");
                 return Ok(true);
             }
             Ok(Founding::Taken) => {
-                tracing::info!(cluster, "The cluster is founded: this member joins");
+                tracing::info!(cluster, "The cluster is already bootstrapped; joining it");
                 forget(directory)?;
                 return Ok(false);
             }
@@ -57,7 +57,7 @@ pub(super) async fn is_founder(environment: &Environment, access: &Access) -> an
                 ApiError::Denied(_) => "the pod's service account needs the Role that the controller makes",
                 _ => "the first start of a cluster needs the API server",
             };
-            tracing::warn!(%error, remedy, "Cannot claim the founding record: ConfigMap {cluster}-regent");
+            tracing::warn!(%error, remedy, "Cannot claim the bootstrap record in ConfigMap {cluster}-regent");
         }
         attempts += 1;
         sleep(AGAIN).await;
@@ -77,9 +77,7 @@ pub(super) fn keep_claimed(environment: &Environment, access: &Arc<Access>) -> a
             match claim(&access, (&namespace, &cluster), &nonce, &[], super::OTHER_TIME).await {
                 Ok(Founding::Taken) => return,
                 Ok(Founding::Ours) => {
-                    tracing::warn!(
-                        "ConfigMap {cluster}-regent had lost who founded the cluster: it says again that it is founded"
-                    );
+                    tracing::warn!("Restored the missing bootstrap record in ConfigMap {cluster}-regent");
                     return;
                 }
                 Err(error) => tracing::debug!(%error, "The founding record is not known"),

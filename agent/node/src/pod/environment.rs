@@ -1,5 +1,4 @@
-//! Settings from the environment. Everything that is missing or wrong is said in one message, for the next look at it costs a
-//! restart of the pod.
+//! Reads the configuration from the environment. All errors are reported in one message, because each retry costs a pod restart.
 
 mod accounts;
 mod config;
@@ -157,7 +156,7 @@ impl Environment {
             Ok(known) => Ok(Some(known)),
             Err(error) if founds => Err(error),
             Err(error) => {
-                tracing::info!("The server outside is not spoken to, which is right once the cluster serves: {error:#}");
+                tracing::info!("Not connecting to the source server, which is expected after the cutover: {error:#}");
                 Ok(None)
             }
         }

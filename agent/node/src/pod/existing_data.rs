@@ -1,4 +1,4 @@
-//! A database of the user's on the volume that Regent is to use: it would begin with an empty one beside it, unasked.
+//! Detects an existing user database on the volume, so that Regent does not silently create an empty one next to it.
 
 use std::ffi::OsStr;
 use std::fs;

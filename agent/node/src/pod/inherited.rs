@@ -1,5 +1,5 @@
-//! What a server that was adopted has left: settings and rules for clients. The member that did it has them in files, and the founding
-//! record has them for those that come.
+//! Database parameters and client authentication rules inherited from an adopted server. The adopting member keeps them in files,
+//! and new members read them from the bootstrap record.
 
 use std::path::Path;
 use std::time::Duration;
@@ -34,10 +34,10 @@ pub(super) async fn fetch(environment: &Environment, access: &Access) -> anyhow:
             Ok(Some(legacy)) => return write(directory, &legacy),
             Ok(None) => return Ok(()),
             Err(error) if error.lasts() => {
-                tracing::warn!(%error, "Whether settings of an adopted server come along is not known");
+                tracing::warn!(%error, "Cannot check for database parameters inherited from an adopted server");
                 return Ok(());
             }
-            Err(error) => tracing::warn!(%error, "A new member asks the API server for the settings of its cluster's servers"),
+            Err(error) => tracing::warn!(%error, "Cannot read the inherited database parameters from the API server; retrying"),
         }
         sleep(AGAIN).await;
     }
@@ -63,7 +63,7 @@ pub(super) async fn share(environment: &Environment, access: &Access, held: &Hol
         maps: read(MAPS).unwrap_or_default(),
     };
     while let Err(error) = founding::leave(access, (&environment.pod.namespace, &environment.cluster), &legacy, time).await {
-        tracing::warn!(%error, "The other members cannot have the adopted server's settings yet: ConfigMap {}-regent", environment.cluster);
+        tracing::warn!(%error, "Cannot publish the adopted server's parameters in ConfigMap {}-regent yet", environment.cluster);
         sleep(AGAIN).await;
     }
     Ok(())
@@ -78,7 +78,7 @@ pub(super) fn show(config: &Config) {
         Err(_) => Ok(()),
     };
     if let Err(error) = done {
-        tracing::warn!(%error, path = %shown.display(), "Backups are tried out without the settings of the adopted server");
+        tracing::warn!(%error, path = %shown.display(), "Backups will be verified without the adopted server's parameters");
     }
 }
 

@@ -1,7 +1,7 @@
-//! The first process of the agent's container: it starts the agent, and the next one at once if that is killed.
+//! The init process of the agent's container. It starts the agent, and restarts it immediately if it is killed.
 //!
-//! The primary's lease is over within seconds. The kubelet needs one or two of them to start a container that died, and from the
-//! second time on it waits before it does: 10 s, 20 s … 5 min.
+//! The primary's lease expires within seconds. The kubelet takes one or two seconds to restart a container, and backs off from
+//! the second restart on: 10 s, 20 s … 5 min.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, Command, ExitCode, ExitStatus};
@@ -20,7 +20,7 @@ const EARLY_MAX: u32 = 3;
 /// files.
 pub(super) fn close() {
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
-        tracing::warn!(%error, "The database's user can look into this agent, if its containers share their processes");
+        tracing::warn!(%error, "The database user can inspect this agent if the containers share a process namespace");
     }
 }
 
@@ -82,7 +82,7 @@ async fn run(start: impl Fn() -> std::io::Result<Child>, steady: Duration) -> an
         if told || status.code().is_some() || early == EARLY_MAX {
             return Ok(code_of(status));
         }
-        tracing::warn!(%status, "The agent was killed: the next one starts");
+        tracing::warn!(%status, "The agent was killed; restarting it");
     }
 }
 

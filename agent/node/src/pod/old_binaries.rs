@@ -1,10 +1,10 @@
-//! Copies the programs of this image's PostgreSQL into a volume, for an init container: beside a newer version they serve data that are not
-//! upgraded yet.
+//! Copies this image's PostgreSQL binaries into a volume, from an init container. In a newer image, they serve the data until the
+//! major upgrade.
 //!
 //! ```text
-//!   <target>/usr/lib/postgresql/17/…   as in the image: by that its programs find one another
-//!   <target>/lib                       the libraries that they need, but for the C library: the newer image's takes their calls
-//!   <target>/bin/postgres              starts the server with these
+//!   <target>/usr/lib/postgresql/17/…   the image's layout, by which the binaries find each other
+//!   <target>/lib                       their libraries, except the C library, which comes from the newer image
+//!   <target>/bin/postgres              starts the server with these libraries
 //!   <target>/version                   17, written last
 //! ```
 

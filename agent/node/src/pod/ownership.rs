@@ -1,16 +1,18 @@
-//! Whose the agent's folder on a pod's volume is: the database's user's, or one of the agent's own. Without root's rights nothing can be
-//! given away. So the old owner opens it to the group of both, and the new one moves what is in it into a folder of its own.
+//! Transfers the agent directory on a pod's volume between the database user and a dedicated agent user.
+//!
+//! `chown` requires root. The old owner therefore opens the directory to their shared group, and the new owner moves the contents
+//! into a directory of its own.
 //!
 //! ```text
 //!                                         regent-agent             regent-agent.<random>
 //!   old owner: share ── group may write     old, full
-//!   new owner: take  ── a new folder        old, full                new, with the name of this one
-//!                    ── both names change   new, names the other     old, full      at once: here the old owner's agent is shut out
-//!                    ── entry by entry      new, full                gone
+//!   new owner: take  ── create directory    old, full                new, with the name of this one
+//!                    ── swap the names      new, names the other     old, full      atomic: locks out the old owner's agent
+//!                    ── move each entry     new, full                gone
 //! ```
 //!
-//! There is never a second copy of what members have promised one another, and each step goes on where it was interrupted. What else lies
-//! beside the folder counts for nothing: the database's container can write there.
+//! The consensus state never exists twice, and each step resumes after an interruption. Anything else next to the directory is
+//! ignored, because the database container can write there.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};

@@ -1,4 +1,5 @@
-//! What runs in a pod beside its agent, in a container with the server's programs: it has the agent's settings, and asks before it founds.
+//! Support for containers that run next to the agent with the server binaries. They share the agent's configuration, and check
+//! the bootstrap record before they bootstrap.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Which line of an ended server's output says why it ended, and what to do where that is plain.
+//! Finds the cause of a server exit in its output, and suggests a remedy if one is known.
 
 use regent_core::Reason;
 use regent_core::versions::DATA_OF_NEWER;

@@ -1,12 +1,12 @@
-//! The agent's end of the supervisor's socket.
+//! The agent's client for the supervisor socket.
 //!
 //! ```text
 //!   agent ── ask(Ask, time) ──► [ task ] ── Request ──► supervisor
 //!         ◄── Result<Done, _> ─ [      ] ◄── Event ────
-//!         ◄── LinkEvent ─────── [      ]   one connection; when it breaks, the next one, for ever
+//!         ◄── LinkEvent ─────── [      ]   one connection, reopened whenever it breaks
 //! ```
 //!
-//! A request whose connection broke has an unknown outcome: it is never sent again by this module.
+//! A request whose connection broke has an unknown outcome. This module never resends it.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -213,7 +213,7 @@ impl Task {
             }
             match end {
                 End::Broken(_) if self.asked_to_exit || self.orders.is_closed() => {}
-                End::Broken(why) => warn!(why, "lost the supervisor"),
+                End::Broken(why) => warn!(why, "lost the connection to the supervisor"),
                 End::Unneeded => return,
             }
             // A supervisor that accepts and drops at once must not make us spin.

@@ -1,4 +1,4 @@
-//! The way to the supervisor, and whether it is he: whoever listens in his place is sent passwords.
+//! Connects to the supervisor and verifies its identity, because an impostor would receive passwords.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -21,7 +21,7 @@ pub(crate) async fn connect(path: &Path) -> Result<UnixStream, String> {
         0 => {
             tracing::warn!(
                 user = who,
-                "The supervisor is not root: code in the database can pass itself off as it. Let root run `regent supervise --user …`"
+                "The supervisor is not root, so code in the database can impersonate it. Run `regent supervise --user …` as root"
             );
             Ok(stream)
         }

@@ -1,11 +1,11 @@
-//! A database server that nobody but this process reaches: on any data directory, under a supervisor of its own, which ends with this
-//! process whatever becomes of it.
+//! A temporary database server that only this process can reach. It runs on any data directory under its own supervisor, which
+//! exits whenever this process ends.
 //!
 //! ```text
 //!   open ─► regent supervise (own socket, own run directory) ─► start ─► engine(), host() ─► stop ─► start … ─► close
 //! ```
 //!
-//! The thread that opens it must live as long as it does: the supervisor is bound to it.
+//! The thread that opens the server must outlive it, because the supervisor is bound to that thread.
 
 mod isolation;
 mod keyring;

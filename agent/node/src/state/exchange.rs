@@ -1,5 +1,5 @@
-//! Where the agent and the archive process leave word for each other. In a pod it is a folder of the agent's directory, and all of that
-//! which the archive's container sees: there the server's user runs, with whatever code is in its data.
+//! The directory for files exchanged between the agent and the archiver. In a pod, it is the only part of the agent's directory
+//! that the archiver's container sees. That container runs as the database user and may execute code stored in the data.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};

@@ -1,4 +1,4 @@
-//! The member's durable record: `record.json` in the agent's directory, replaced by rename, synced before it is believed.
+//! The member's durable record, `record.json` in the agent's directory. It is replaced by rename, and synced before use.
 
 use std::fs::{self, File};
 use std::io;

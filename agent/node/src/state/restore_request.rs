@@ -87,7 +87,7 @@ impl RestoreResult {
     pub fn write(id: u64, good: bool, home: &Path) {
         let told = serde_json::to_vec(&Self { id, good }).map_err(std::io::Error::from);
         if let Err(error) = told.and_then(|told| write_shared(&home.join(TOLD), &told)) {
-            tracing::warn!(%error, "How a restore has ended is not told");
+            tracing::warn!(%error, "Cannot report the result of the restore");
         }
     }
 }

@@ -1,12 +1,12 @@
-//! Marks on a data volume while somebody takes a snapshot of it: by them a copy of the volume tells what it is a copy of, and whether it was
-//! made at one instant.
+//! Marker files written to a data volume during a snapshot. They identify the source of a copy and show whether it was atomic.
 //!
 //! ```text
-//!   .regent-cut   1   2   3   4 …      written in turn, each durable before the next:
-//!   regent.cut      1   2   3 …        at any instant the first is as the second, or one more
+//!   .regent-cut   1   2   3   4 …      written alternately, each durable before the next:
+//!   regent.cut      1   2   3 …        the first always equals the second, or is one ahead
 //! ```
 //!
-//! Whoever copies file by file comes to the second long after the first: the server's files lie between them. Or these are younger than both.
+//! A file-by-file copy reaches the second marker long after the first, because the server's files lie between them. Otherwise the
+//! server's files are newer than both markers.
 
 use std::fs;
 use std::io::ErrorKind;

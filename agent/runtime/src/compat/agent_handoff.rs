@@ -1,5 +1,5 @@
-//! This agent ends and leaves the server running, for one that may be of an older version: at once by SIGUSR1, and in a pod whenever its
-//! container alone is ended, for its image may be rolled back.
+//! Hands the running server over to the next agent, which may be an older version. This happens immediately on SIGUSR1. In a pod,
+//! it also happens whenever only the agent's container stops, because its image may be rolled back.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,7 +28,7 @@ pub(crate) fn when_asked(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>)
                 // Nothing may be done in order any more: that would hand over, or set the server up as it was.
                 Ok(()) => drop(kill_process(getpid(), Signal::KILL)),
                 Err(error) => {
-                    tracing::error!(%error, "This agent stays: its server cannot be left to an older one yet. Ask again")
+                    tracing::error!(%error, "Cannot prepare the server for an older agent yet, so this agent keeps running. Retry the handoff")
                 }
             }
         }
@@ -40,7 +40,7 @@ pub(crate) async fn at_end(shared: &Shared, engine: &dyn DatabaseEngine) {
     let left = timeout(AT_END, leave(shared, engine)).await;
     let failed = left.map_or_else(|_| Some("it takes too long".to_owned()), |left| left.err().map(|error| error.to_string()));
     if let Some(error) = failed {
-        tracing::warn!(error, "An older agent might not set this server right by itself: let one of this version run before it");
+        tracing::warn!(error, "An older agent may be unable to repair this server's state. Run an agent of this version first");
     }
 }
 
@@ -55,6 +55,6 @@ async fn leave(shared: &Shared, engine: &dyn DatabaseEngine) -> Result<(), regen
     {
         binlog.hand_on(true, CHANGES).await?;
     }
-    tracing::info!("The server is left to the next agent, which may be older");
+    tracing::info!("Handing the server over to the next agent, which may be an older version");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What is left behind for older agents, if this one is taken back to such a version.
+//! Keeps the Raft log readable for older agents, in case of a downgrade.
 
 use std::sync::Arc;
 use std::time::Duration;

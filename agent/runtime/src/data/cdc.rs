@@ -1,8 +1,8 @@
-//! Change data capture: servers come to write what readers of changes need, and people are told of readers that cost room.
+//! Change data capture (CDC): enables it by a rolling restart, and warns about consumers that hold disk space.
 //!
 //! ```text
-//!   setting ─► each agent asks the others every few seconds ─► replicas restart their servers, one after the other
-//!                                                          ─► the primary hands over, and its server starts anew as a replica's
+//!   setting ─► each agent polls the others every few seconds ─► replicas restart their servers, one after the other
+//!                                                           ─► the primary switches over, and its server restarts as a replica
 //! ```
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -145,18 +145,18 @@ impl CdcManager {
         match next {
             Step::Done | Step::Wait(_) => return,
             Step::Restart => {
-                tracing::info!("The server is restarted: it is to write what readers of changes need");
+                tracing::info!("Restarting the server to enable change data capture");
                 let kill_after_ms = u64::try_from(STOP.as_millis()).unwrap_or(u64::MAX);
                 let stop = Ask::Stop { how: self.engine.stop_mode(), kill_after_ms };
                 if let Err(error) = self.shared.host().ask(stop, STOP + SQL).await {
-                    tracing::warn!(%error, "The server is not restarted yet");
+                    tracing::warn!(%error, "Cannot restart the server for change data capture yet");
                 }
             }
             Step::HandOver => {
                 let reason = "change data capture: the primary's server needs a restart".to_owned();
                 let command = Command::RequestSwitchover { epoch: state.epoch, to: None, allow_data_loss: false, reason };
                 if let Err(error) = self.shared.consensus().propose(command, PROPOSE).await {
-                    tracing::warn!(%error, "The primary does not hand over yet");
+                    tracing::warn!(%error, "Cannot switch over for change data capture yet");
                 }
             }
         }

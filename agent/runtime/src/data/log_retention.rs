@@ -1,5 +1,5 @@
-//! What a server keeps and does for the backups is seen to beside everything else: a restore that ends too early is found out when it is
-//! too late.
+//! Maintains the server's WAL or binlog retention and archive in the background. A gap would otherwise show only in a restore,
+//! when it is too late.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

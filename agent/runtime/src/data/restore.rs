@@ -1,11 +1,11 @@
-//! A restore in place, asked for while the cluster runs.
+//! In-place restore of a running cluster.
 //!
 //! ```text
-//!   asked ──► possible? (a dry run) ──► `regent archive` brings the backup back beside the data; the cluster serves on
-//!         ──► this member is primary, or becomes it ──► agreed on ──► data exchanged ──► it serves, the others copy
+//!   request ──► dry run ──► `regent archive` restores the backup next to the data, while the cluster serves
+//!           ──► this member is or becomes primary ──► Raft commit ──► swap the data ──► it serves, the others reclone
 //! ```
 //!
-//! How far it is stands in a file: the next agent goes on.
+//! Progress is stored in a file, so a restarted agent resumes.
 
 use std::fs;
 use std::path::Path;
@@ -151,7 +151,7 @@ pub(crate) fn wanted(shared: &Shared, to: Option<RestoreWish>, dry_run: bool) ->
 /// What an agent before this one has begun goes on.
 pub(crate) fn resume(shared: &Arc<Shared>) {
     if let Some(step) = Step::read(&shared.home).filter(|step| !step.over) {
-        tracing::info!(wish = step.wish, "A restore goes on");
+        tracing::info!(wish = step.wish, "Resuming a restore");
         spawn(shared, step);
     }
 }
@@ -225,7 +225,7 @@ async fn give_up(shared: &Arc<Shared>) -> Result<Value, ActError> {
 /// What was brought back is removed.
 fn forget(shared: &Shared) {
     if let Err(error) = wanted(shared, None, false).ask(&shared.exchange) {
-        tracing::warn!(%error, "What was restored stays beside the data until the next restore");
+        tracing::warn!(%error, "Cannot remove the restored copy; it remains until the next restore");
     }
 }
 
@@ -236,14 +236,14 @@ fn spawn(shared: &Arc<Shared>, step: Step) {
         let ended = drive(&shared, step).await;
         let Some(step) = Step::read(&shared.home).filter(|step| step.id == id && !step.over) else { return };
         let error = ended.err().unwrap_or_default();
-        tracing::info!(wish = step.wish, error, "A restore has ended");
+        tracing::info!(wish = step.wish, error, "Restore ended");
         if !error.is_empty() && !step.back {
             forget(&shared);
         }
         let ended_ms = clock::wall_ms();
         let exchanged_ms = step.since.filter(|_| error.is_empty()).map(|_| ended_ms);
         if let Err(error) = (Step { over: true, exchanged_ms, error, ended_ms, ..step }).write(&shared) {
-            tracing::error!(error, "That a restore has ended is not written down");
+            tracing::error!(error, "Cannot record the end of the restore");
         }
     });
 }

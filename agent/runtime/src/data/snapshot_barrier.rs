@@ -1,5 +1,5 @@
-//! Before somebody takes a snapshot of the data volume: this member sees that it holds everything that was acknowledged until then, and marks
-//! the volume ([`regent_node::state::snapshot_marks`]) until it hears that the snapshot was cut.
+//! The barrier before a volume snapshot. The member ensures that it holds all writes acknowledged so far, then writes markers
+//! ([`regent_node::state::snapshot_marks`]) until it learns that the snapshot was taken.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
@@ -182,7 +182,7 @@ impl Marker {
             let written =
                 if Instant::now() < until { self.write(&shared).await } else { Err("nobody says that it was cut".to_owned()) };
             if let Err(why) = written {
-                tracing::warn!(id = self.mark.id, why, "The volume is marked no more for a snapshot");
+                tracing::warn!(id = self.mark.id, why, "Stopped writing snapshot markers to the volume");
                 let _stays = put(&shared, String::new()).await;
                 return;
             }

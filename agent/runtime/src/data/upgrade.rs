@@ -1,9 +1,10 @@
-//! PostgreSQL's data come to another major version while the cluster is one: as in a restore in place, but what the primary takes in is
-//! made of its own data, once their server is stopped.
+//! PostgreSQL major upgrade of a running cluster. It works like an in-place restore, but the new data are built from the
+//! primary's own, after its server has stopped.
 //!
 //! ```text
-//!   rehearsed ──► files copied, the cluster serves on ──► primary ──► agreed on ──► stopped ──► `regent archive`: the rest copied, upgraded
-//!             ──► exchanged ──► it serves, the others copy              └ called off, or failed ──► whoever holds everything serves on
+//!   rehearse ──► copy files while serving ──► become primary ──► Raft commit ──► stop
+//!            ──► `regent archive` copies the rest and upgrades ──► swap the data ──► it serves, the others reclone
+//!                 └ cancelled or failed ──► a member that holds all writes serves
 //! ```
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Outputs of the decisions, carried out.
+//! Executes the outputs of the state machines.
 
 mod coordinate;
 mod renew;
@@ -204,7 +204,7 @@ fn settle(words: &str, result: Result<Applied, ProposeError>) -> Option<Applied>
             Some(applied)
         }
         Err(error) => {
-            tracing::info!(command = words, %error, "Proposal without an outcome");
+            tracing::info!(command = words, %error, "Raft proposal returned no outcome");
             None
         }
     }

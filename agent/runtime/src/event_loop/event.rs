@@ -1,4 +1,4 @@
-//! What reaches the loop: everything that happens outside, as one queue of values.
+//! The events that the loop receives, all through one queue.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Calls of other agents, turned into events of the loop.
+//! Converts RPCs from other agents into events.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Who leads: this agent coordinates while it does.
+//! Runs the coordinator while this agent is the Raft leader.
 
 use std::sync::Arc;
 
@@ -18,14 +18,14 @@ impl Runtime {
         match (leadership.is_leader, current) {
             (true, Some(term)) if term == leadership.term => {}
             (true, _) => {
-                tracing::info!(term = leadership.term, "This agent coordinates");
+                tracing::info!(term = leadership.term, "Coordinator started on this agent");
                 let state = Arc::clone(&self.state.borrow().state);
                 let coordinator = Coordinator::new(self.shared.me, leadership.term, state, clock::now());
                 self.renewals.clear();
                 self.coordinator = Some((leadership.term, coordinator));
             }
             (false, Some(term)) => {
-                tracing::info!(term, leader = ?leadership.leader, "This agent coordinates no more");
+                tracing::info!(term, leader = ?leadership.leader, "Coordinator stopped on this agent");
                 self.coordinator = None;
                 self.renewals.clear();
             }

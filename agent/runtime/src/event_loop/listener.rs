@@ -1,4 +1,4 @@
-//! What the supervisor tells, as inputs of the member.
+//! Converts supervisor events into inputs of the member state machine.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -132,7 +132,7 @@ impl Listener {
 
 async fn greet(shared: &Arc<Shared>, hello: Hello) {
     for refused in &hello.refused {
-        tracing::info!(refused, "The machine refuses the supervisor something");
+        tracing::info!(refused, "The operating system denied a request of the supervisor");
     }
     shared.takes_in.store(hello.takes_in, Ordering::Relaxed);
     shared.disowns.store(hello.disowns, Ordering::Relaxed);

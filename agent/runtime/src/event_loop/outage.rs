@@ -1,7 +1,7 @@
 //! Keeps the last writable moment across agent restarts, and counts write stalls.
 //!
-//! The moment is the modification time of an empty file. Setting it needs no free space and cannot be torn. It is not synced, so after a
-//! power loss an outage may look longer than it was.
+//! The moment is the modification time of an empty file. Setting it needs no free space and cannot be torn. It is not synced, so
+//! after a power loss an outage may look longer than it was.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

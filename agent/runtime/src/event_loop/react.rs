@@ -1,4 +1,4 @@
-//! What each event leads to.
+//! Dispatches each event.
 
 use std::sync::Arc;
 

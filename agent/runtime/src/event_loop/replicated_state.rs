@@ -1,4 +1,4 @@
-//! What the members have agreed on: taken in by this one, which proposes what it lacks of itself.
+//! Applies the replicated state to this member, and proposes the member's own details if the state lacks them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl Runtime {
             && (before.created.is_none() || before.settings != state.settings)
             && let Err(error) = state.settings.check_running(self.config.settings.election_max_ms())
         {
-            tracing::warn!(%error, "This agent's Raft is too slow for the cluster's settings");
+            tracing::warn!(%error, "This agent's Raft election timeout is too long for the cluster's settings");
         }
         older_agents::can_read(&self.shared, &before.settings, &state.settings);
         self.routing.state(&state, &self.shared.outside.as_ref().map(ExternalPrimary::address).unwrap_or_default());

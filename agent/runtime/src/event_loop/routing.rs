@@ -1,4 +1,4 @@
-//! Where the router sends clients: to the primary of the newest epoch that this agent knows, by the state or by its own word.
+//! Points the router at the primary of the newest known epoch, from the replicated state or the primary's announcement.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! One span a failover: whatever is logged for it carries the epoch that it begins.
+//! One tracing span per failover, so that its log lines carry the new epoch.
 
 use regent_core::Epoch;
 use tracing::Span;

@@ -1,4 +1,4 @@
-//! Putting an agent together: everything that can be refused is refused before a server is touched.
+//! Agent startup. All validation happens before the server is touched.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -256,7 +256,7 @@ fn start_router(config: &Config, registry: &prometheus::Registry, traffic: &Hand
     let host = config.listen.host;
     let max_connections = regent_router::connections_that_fit(CONNECTIONS_MAX);
     if max_connections < CONNECTIONS_MAX {
-        tracing::info!(max_connections, "The router takes fewer clients than it could: memory or open files are limited");
+        tracing::info!(max_connections, "The router's connection limit is reduced by the memory or open file limit");
     }
     let options = RouterOptions {
         read_write: SocketAddr::new(host, config.listen.read_write),
@@ -274,7 +274,7 @@ fn start_router(config: &Config, registry: &prometheus::Registry, traffic: &Hand
 fn allow_open_files() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!(%error, allowed = limit.current, "The router cannot have more open files");
+        tracing::warn!(%error, allowed = limit.current, "Cannot raise the open file limit for the router");
     }
 }
 
@@ -361,10 +361,10 @@ fn watch_signals(shared: &Arc<Shared>, departure: Option<&Arc<Departure>>, engin
                     if let Some(engine) = &engine {
                         agent_handoff::at_end(&shared, engine.as_ref()).await;
                     }
-                    tracing::info!("Asked to end: the server runs on, the next agent takes its lease over");
+                    tracing::info!("Exit requested: the server keeps running, and the next agent takes over its lease");
                     std::process::exit(0);
                 }
-                tracing::info!("Asked to stop: hands over first");
+                tracing::info!("Shutdown requested: handing over this member's roles first");
                 shared.send(Event::Stop).await;
             }
         });

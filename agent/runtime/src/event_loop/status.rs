@@ -1,4 +1,4 @@
-//! Pictures of member and cluster for the outside: the API, `regentctl`, metrics.
+//! Builds the member and cluster status for the API, `regentctl` and the metrics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The API's port is served by other threads than the agent's loop, so that what its clients send never stands before a renewal. What it
-//! asks of the agent that is more than a look at memory is still done at home, where the connections between agents belong.
+//! The bridge from the API threads to the event loop's thread. The API has its own threads, so client traffic never delays a
+//! lease renewal. Requests that need more than a memory read run on the loop's thread, which owns the connections between agents.
 
 use std::sync::Arc;
 

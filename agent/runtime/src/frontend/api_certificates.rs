@@ -1,4 +1,4 @@
-//! The API's port shows the member's own certificate and believes the cluster's CA.
+//! TLS for the API port, which presents the member's certificate and trusts the cluster CA.
 
 use std::sync::Arc;
 

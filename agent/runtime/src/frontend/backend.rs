@@ -1,4 +1,4 @@
-//! What the API shows and does: pictures from memory, changes by proposals to Raft.
+//! The API backend. It serves status from memory and makes changes through Raft proposals.
 
 mod members;
 mod primary;
@@ -233,7 +233,7 @@ impl Backend for AgentBackend {
     }
 
     async fn act(&self, action: Action) -> Result<Value, ActError> {
-        tracing::info!(?action, "Asked by the API");
+        tracing::info!(?action, "API action requested");
         match action {
             Action::Switchover { take_over: true, dry_run, .. } if self.shared.moving_in.is_wanted() => {
                 logical::take_over(&self.shared, false, dry_run).await

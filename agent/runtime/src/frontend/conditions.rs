@@ -1,5 +1,5 @@
-//! What is wrong for longer than a moment and needs a human: a full disk, a wrong password, another cluster's data, a missing
-//! program, a lock that stops all writes. Shown in the member's reason, in `regent_errors`, and once in the log when it
+//! Persistent error conditions that need an administrator: a full disk, a wrong password, another cluster's data, a missing
+//! binary, or a lock that blocks all writes. Each appears in the member's reason and in `regent_errors`, and is logged when it
 //! begins and ends.
 
 use std::collections::BTreeMap;

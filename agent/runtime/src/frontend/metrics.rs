@@ -1,4 +1,4 @@
-//! The agent's figures for Prometheus, taken where they arise.
+//! The agent's Prometheus metrics, recorded at their source.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! Servers that take a client's own address from a router: MariaDB's, where people allow it (`proxy_protocol_networks`) and want it
-//! (`tell_client_addresses`). The former alone may be for a balancer of theirs before the routers.
+//! Detects which MariaDB servers accept the PROXY protocol from the router. The user must set both `proxy_protocol_networks` and
+//! `tell_client_addresses`, because the former alone may be meant for a load balancer in front of the routers.
 //!
-//! Whether one does is asked by the way that clients take. It may change with each start of that server, and one that does not expect to
-//! be told ends the session.
+//! The probe takes the same path as clients. The result can change with each server start, and a server that does not expect the
+//! header closes the session.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(crate) fn keep(
             let servers = servers(&state.borrow());
             let takes = ask(engine.as_ref(), servers, &known).await;
             if takes != known {
-                tracing::info!(servers = ?takes, "Clients' own addresses are told to these servers");
+                tracing::info!(servers = ?takes, "Sending client addresses to these servers by the PROXY protocol");
                 router.tell_origins(takes.clone());
                 known = takes;
             }

@@ -1,4 +1,4 @@
-//! What happened, out of two states one after the other: each told once, by one agent, the primary's.
+//! Derives Kubernetes Events from consecutive cluster states. Only the primary's agent reports them, once each.
 
 use std::sync::Arc;
 

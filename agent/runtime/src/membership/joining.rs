@@ -1,14 +1,14 @@
-//! How a member comes to its id, and whether it belongs to the cluster still.
+//! Obtains the member's id, and checks that the member still belongs to the cluster.
 //!
 //! ```text
-//!   directory was taken in ───────────────────────────────► its id, at once
-//!   empty, among the first `members` ── ask ─┬─ bound to us ► its id
-//!                                            ├─ no cluster ─► its id, without a vote, until it is taken in or founds
-//!                                            └─ another's ──► join, or refuse to start
-//!   empty, `join` ── ask until taken in ──────────────────► a new id
+//!   directory already admitted ─────────────────────────────────► its id, immediately
+//!   empty, in the initial `members` ── ask ─┬─ bound to us ─────► its id
+//!                                           ├─ no cluster ──────► its id, with no vote until admission or bootstrap
+//!                                           └─ bound elsewhere ─► join, or refuse to start
+//!   empty, `join` ── ask until admitted ────────────────────────► a new id
 //! ```
 //!
-//! An emptied directory never votes under its old id: the cluster has bound the id to the directory that is lost.
+//! An emptied directory never votes under its old id, because the cluster has bound that id to the lost directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -292,8 +292,8 @@ fn may_found(config: &Config, shared: &Shared, round: &Round, begun: Instant) ->
 async fn found(config: &Config, shared: &Shared) {
     let members = BTreeMap::from([(shared.me, config.own_info().peer_address)]);
     match shared.consensus().initialise(members).await {
-        Ok(()) => tracing::info!("Founded the cluster's Raft group"),
-        Err(error) => tracing::error!(%error, "Cannot found the cluster's Raft group"),
+        Ok(()) => tracing::info!("Bootstrapped the cluster's Raft group"),
+        Err(error) => tracing::error!(%error, "Cannot bootstrap the cluster's Raft group"),
     }
 }
 

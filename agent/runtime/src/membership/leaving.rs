@@ -1,10 +1,10 @@
-//! The member of a pod that is ended for good leaves the cluster first, so that a StatefulSet that gets smaller never takes the
-//! majority away. One that was removed, and whose pod is made again, comes back as a new member.
+//! Removes a member before its pod terminates permanently, so that scaling down a StatefulSet never loses quorum. If the pod of a
+//! removed member is recreated, it joins as a new member.
 //!
 //! ```text
-//!   pod is ended ──► too many for its StatefulSet? ──► Retire ──► out of Raft ──┐
-//!   away while it was removed ──► told so when it is back ──────────────────────┴──► noted; the agent ends
-//!   next start, with the note ──► empty Raft directory, the old promises ──► joins
+//!   pod terminates ──► StatefulSet scaled down? ──► Retire ──► out of Raft ──┐
+//!   removed while down ──► learns of it on return ───────────────────────────┴──► write a marker, exit
+//!   next start with the marker ──► empty Raft directory, old member record ──► join
 //! ```
 
 use std::io::ErrorKind;
@@ -130,7 +130,7 @@ impl Departure {
         if !timeout(ASK_KUBERNETES, self.tenure.is_over()).await.unwrap_or(false) {
             return;
         }
-        tracing::info!("The StatefulSet is smaller now, and this pod will not be made again: its member leaves the cluster");
+        tracing::info!("The StatefulSet was scaled down and this pod will not be recreated; leaving the cluster");
         let asker = Asker { config: &self.config, tls: self.tls.clone(), id: Some(self.shared.me), directory: self.directory };
         let mut said = String::new();
         loop {
@@ -172,7 +172,7 @@ impl Departure {
 /// Notes that `id` was removed. Without the note the next start is told again.
 pub(crate) fn note(directory: &Path, id: MemberId) {
     if let Err(error) = std::fs::write(directory.join(NOTE), id.0.to_string()) {
-        tracing::warn!(%error, "Cannot note that this member was removed");
+        tracing::warn!(%error, "Cannot record that this member was removed");
     }
 }
 

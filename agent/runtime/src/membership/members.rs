@@ -1,4 +1,4 @@
-//! The leader's side of the membership: takes members in, and keeps Raft's membership as the state says.
+//! Membership changes on the Raft leader: admits members and reconciles Raft's membership with the replicated state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -108,7 +108,7 @@ async fn decide(shared: &Shared, state: &ClusterState, join: Join) -> JoinReply 
         let command = Command::AddMember { id, info: join.info, directory: Some(join.directory) };
         match shared.consensus().propose_local(command, FORWARD).await {
             Ok(Applied::Rejected(rejection)) => return JoinReply::NotYet(rejection.to_string()),
-            Ok(_) => tracing::info!(member = %id, "Took a member in"),
+            Ok(_) => tracing::info!(member = %id, "Added a member"),
             Err(error) => return JoinReply::NotYet(error.to_string()),
         }
     }
@@ -223,7 +223,7 @@ async fn turn(shared: &Shared, state: &ClusterState, missing: &mut Missing) -> D
     let mut slot = shared.membership.write().unwrap_or_else(std::sync::PoisonError::into_inner);
     if *slot != words {
         if !words.is_empty() {
-            tracing::info!(why = words, "The membership is not as it should be");
+            tracing::info!(why = words, "The Raft membership differs from the desired membership");
         }
         *slot = words;
     }

@@ -1,5 +1,5 @@
-//! The API of a member that belongs to no cluster yet. It is alive, so that nothing waits for it: a roll-out goes on, and the
-//! members that it needs may come after it.
+//! The API of a member that has not joined a cluster yet. It reports itself alive so that a rollout continues, because the
+//! members it needs may start after it.
 
 use std::sync::{Arc, PoisonError, RwLock};
 

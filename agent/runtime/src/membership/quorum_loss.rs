@@ -1,8 +1,8 @@
-//! Going on alone: a person has given up the others, a majority among them, and this member's agent begins anew as the only voter.
+//! Recovery from quorum loss. The user declares the other members lost, and this agent restarts as the only voter.
 //!
 //! ```text
-//!   asked ──► nobody else is there? ──► note ──► the server is fenced, the agent ends
-//!   next start, with the note ──► nobody else is there? ──► the only voter, in the next generation
+//!   request ──► all others unreachable? ──► write a marker ──► fence the server, exit
+//!   next start with the marker ──► all others unreachable? ──► the only voter, in the next generation
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,7 +99,7 @@ pub(crate) async fn obey(config: &Config, place: &Membership) -> anyhow::Result<
     let path = config.directory.join(NOTE);
     let Some(lost) = Lost::read(&path)? else { return Ok(()) };
     if let Err(why) = lost.check_unreachable().await {
-        tracing::warn!(why, "Does not go on alone: somebody who was given up is there again");
+        tracing::warn!(why, "Cancelled the recovery from quorum loss: a member declared lost is reachable again");
     } else {
         tracing::warn!(?lost, "Goes on alone: the others were given up for lost");
         let address = config.own_info().peer_address;

@@ -1,4 +1,4 @@
-//! The member's certificate: taken anew whenever its files change, so that nobody has to restart an agent for it.
+//! Reloads the member's certificate when its files change, without an agent restart.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -29,16 +29,12 @@ pub(crate) fn keep(tls: Tls) {
             match reload(&tls).await {
                 Ok(()) => {
                     let view = tls.view();
-                    tracing::info!(
-                        signed_by = view.signed_by,
-                        believes = view.believes.join(", "),
-                        "The certificate was taken anew"
-                    );
+                    tracing::info!(signed_by = view.signed_by, believes = view.believes.join(", "), "Reloaded the certificate");
                     (taken, at) = (found, Instant::now());
                     said.clear();
                 }
                 Err(why) if why != said => {
-                    tracing::warn!(why, "The certificate stays as it was until its files fit together");
+                    tracing::warn!(why, "Keeping the current certificate until the new files are consistent");
                     said = why;
                 }
                 Err(_) => {}

@@ -1,4 +1,4 @@
-//! People's own rules for clients: in force as they are written, and the same on all members; else people are told.
+//! Applies the user's client authentication rules, and warns if they are not in effect or differ between members.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

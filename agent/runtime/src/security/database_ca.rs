@@ -1,7 +1,7 @@
 //! Distributes the database CA among the members, over the agents' mutual TLS.
 //!
-//! It is not in the Raft log, which older agents must be able to read. To get exactly one CA, only the database member with the lowest id
-//! creates it, and only after every other one has answered that it has none.
+//! It is not in the Raft log, which older agents must be able to read. To get exactly one CA, only the database member with the
+//! lowest id creates it, and only after every other one has answered that it has none.
 
 use std::io;
 use std::time::Duration;

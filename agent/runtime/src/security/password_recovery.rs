@@ -1,7 +1,7 @@
-//! A pod whose volume was kept and whose cluster's Secret was deleted: the controller makes a new one, and the server knows other
-//! passwords. Nobody else has an account there that could change them, so the server is started once to take the new ones.
+//! Password recovery for a pod whose volume outlived the cluster's Secret. The controller generates new passwords, which the
+//! server does not know. No other account could change them, so the server is started once to reset them.
 //!
-//! Only in pods: elsewhere a wrong password is a person's mistake in one member's file.
+//! This applies only to pods. Elsewhere, a wrong password is a mistake in one member's file.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -31,7 +31,7 @@ impl Lost {
     pub(crate) fn note(&self) -> bool {
         if self.made.is_some() && !self.found.swap(true, Ordering::Relaxed) {
             tracing::warn!(
-                "The server does not know the passwords of the cluster's Secret, which was made anew: it is started with them, and clients find theirs in the Secret"
+                "The server rejects the passwords in the cluster's recreated Secret; starting it with a password reset. Clients must use the passwords in the Secret"
             );
         }
         self.made.is_some()

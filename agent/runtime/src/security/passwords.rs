@@ -1,11 +1,11 @@
-//! New passwords for Regent's own accounts, while everything runs.
+//! Online password rotation for Regent's own accounts.
 //!
 //! ```text
-//!   the files of all members begin with them ─► the primary changes its accounts ─► replicas hear of it by their streams
-//!   ─► each gives them to its receiver, one member after the other ─► the old ones are forgotten
+//!   all members' files list the new passwords first ─► the primary alters its accounts ─► the change replicates
+//!   ─► members update their receivers, one at a time ─► the old passwords are discarded
 //! ```
 //!
-//! Nothing here decides who is primary, and nothing waits for it: whoever is refused by one password tries the others.
+//! Rotation does not affect the choice of primary, and nothing waits for it. If one password is rejected, the others are tried.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -156,7 +156,7 @@ impl Rotation {
         own[0].prefer(&wanted[0]);
         own[1].prefer(&wanted[1]);
         (self.untidy, self.changed) = (true, true);
-        tracing::info!("Regent's accounts have new passwords");
+        tracing::info!("Rotated the passwords of Regent's accounts");
         Ok(String::new())
     }
 

@@ -1,12 +1,12 @@
-//! The database servers of a cluster know each other.
+//! Distributes the certificates by which the cluster's database servers verify each other.
 //!
 //! ```text
-//!   own server ── what certificate it shows ──► [ Told ] ── MemberStatus ──► other agents
-//!   other agents ── MemberStatus ──► [ Keeper ] ──► files beside the own server, long before a change of primary needs them
+//!   local server ── its certificate ──► [ Told ] ── MemberStatus ──► other agents
+//!   other agents ── MemberStatus ──► [ Keeper ] ──► the local server's trust files, long before a change of primary needs them
 //! ```
 //!
-//! Agents prove to each other who they are, so what they tell of their servers is believed. Once all of them do, members' accounts are let
-//! in by TLS only.
+//! Agents authenticate each other, so the server certificates that they report are trusted. Once all agents report one, member
+//! accounts require TLS.
 
 mod for_clients;
 
@@ -394,10 +394,10 @@ impl TlsManager {
         };
         match renewed {
             Ok(()) => {
-                tracing::info!("The server's certificate is renewed");
+                tracing::info!("Renewed the server's certificate");
                 self.look_soon();
             }
-            Err(error) => tracing::warn!(error, "The server's certificate is not renewed yet"),
+            Err(error) => tracing::warn!(error, "Cannot renew the server's certificate yet"),
         }
     }
 

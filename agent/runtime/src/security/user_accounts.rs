@@ -1,4 +1,4 @@
-//! New passwords for people's accounts, by the member that serves; and the end of the old ones, at the instant that was told.
+//! Rotates the passwords of user accounts on the primary, and expires the old ones at the announced time.
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
@@ -55,7 +55,7 @@ pub(crate) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, confi
                 Ok(end) => (next, warned) = (end.unwrap_or(u64::MAX).min(now + LATEST), false),
                 Err(error) => {
                     if !std::mem::replace(&mut warned, true) {
-                        tracing::warn!(%error, "An old password whose time is over may be good still; the agent goes on trying to end it");
+                        tracing::warn!(%error, "An expired password may still be valid; the agent keeps trying to revoke it");
                     }
                     sleep(LOOK).await;
                 }
@@ -93,7 +93,7 @@ pub(crate) async fn renew(shared: &Shared, wish: &NewPassword) -> Result<Value, 
     match engine.people().renew_password(&asked, SQL).await {
         Ok(login) => {
             shared.people.changed.notify_one();
-            tracing::info!(account = wish.account, user = login.user, "An account has another password");
+            tracing::info!(account = wish.account, user = login.user, "Changed the password of an account");
             let mut first = shared.people.first.get().into_iter().flatten();
             let account = login.user.strip_suffix("_2").unwrap_or(&login.user);
             let file = first.find(|(user, _)| user == account).map(|(_, file)| file);

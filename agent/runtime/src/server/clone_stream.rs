@@ -1,4 +1,4 @@
-//! Copies that travel between agents: MariaDB's donor cannot serve one by itself, so the agents carry the stream.
+//! Streams a clone between agents, because a MariaDB donor cannot serve one itself.
 //!
 //! ```text
 //!   donor:      tool ── FIFO ──► agent ── mTLS ──►
@@ -111,7 +111,7 @@ pub(crate) async fn donate(
     if let Err(error) = engine.donates(true, PREPARES).await {
         return Err(format!("the server gives no copy now, ask again later: {error}"));
     }
-    tracing::info!(%to, "Giving a copy");
+    tracing::info!(%to, "Streaming a clone to a member");
     tokio::spawn(async move {
         let reader = read_fifo(&fifo, sender.clone());
         let job = async { shared.host().ask(Ask::Run(job), COPY_MAX).await };
@@ -124,7 +124,7 @@ pub(crate) async fn donate(
             (_, Err(error)) => Some(error.to_string()),
         };
         if let Err(error) = engine.donates(false, PREPARES).await {
-            tracing::warn!(%error, "This replica may apply more slowly until it follows anew");
+            tracing::warn!(%error, "This replica may apply more slowly until replication is reconfigured");
         }
         if let Some(failure) = failure {
             tracing::warn!(failure, "The copy failed");

@@ -1,4 +1,4 @@
-//! The server lets commits wait for as long as the member says ([`regent_core::member::Member::commit_delay`]).
+//! Applies the commit delay ([`regent_core::member::Member::commit_delay`]) to the server.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

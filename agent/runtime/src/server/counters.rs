@@ -1,4 +1,4 @@
-//! Asks the local server what it counts, for the metrics. Period: 30 s; sizes of databases each 5 minutes, for they cost the server more.
+//! Polls the local server's counters for the metrics every 30 s. Database sizes cost more, and are read every 5 minutes.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,12 +1,12 @@
-//! A server that answers late because its clients' work stands in line for the processors. It does not hang, and its successor would get the
-//! same clients: it is given time.
+//! Detects a server that responds slowly because of CPU saturation. It gets more time, because it is not hung and a new primary
+//! would face the same load.
 //!
 //! ```text
-//!   a probe is late ─► the supervisor looks at the server's threads ─► a crowd: the member is told, probes wait longer
-//!                      again and again, until there has been none for two health budgets
+//!   late probe ─► the supervisor samples the server's threads ─► saturated: notify the member, extend probe deadlines
+//!                 repeated until there has been no saturation for two health budgets
 //! ```
 //!
-//! A server that has not run at all between two looks is not overloaded, and gets no more time.
+//! A server that did not run at all between two samples is not overloaded, and gets no extra time.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -80,7 +80,7 @@ impl Prober {
                 sleep(self.usual_deadline()).await;
             }
             if crowd.is_there.swap(false, Ordering::Relaxed) {
-                tracing::info!("The server's threads wait for processors no more");
+                tracing::info!("The server's CPU saturation has ended");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Operations on the local server: what the core orders, done with engine and supervisor, each within its deadline.
+//! Runs the core's operations on the local server through the engine and the supervisor, each within its deadline.
 
 mod address;
 mod follow;

@@ -1,16 +1,16 @@
-//! Probes of the local server, each in a loop of its own, so that one that hangs holds up no other.
+//! Health probes of the local server. Each runs in its own loop, so a hung probe delays no other.
 //!
 //! | probe | period | deadline | what it shows |
 //! | --- | --- | --- | --- |
-//! | status, on a kept connection | 200 ms; 500 ms while the server is idle and well | a third of the health budget | the server answers; position, stream |
-//! | a new connection; each fifth, and each after a failure, is a whole login | 1 s | the same | clients get in |
+//! | status, persistent connection | 200 ms; 500 ms if idle and healthy | 1/3 health budget | liveness, position, stream |
+//! | a new connection; a full login every fifth time and after a failure | 1 s | the same | clients can connect |
 //! | a small durable write, on a primary | 1 s | the same | the disk works; waits for no replica |
-//! | a small durable write by the supervisor | 1 s | the same | the data volume has room and works, on replicas too |
+//! | a small durable write by the supervisor | 1 s | the same | the data volume has free space and works, on replicas too |
 //! | attached replicas, on a primary | as the status, 25 ms after a promotion | the same | the sync set |
 //!
-//! A server that is only busy gets longer deadlines ([`super::cpu_saturation`]). On overrun a probe is late, never doubled: the next one starts when the last
-//! one has ended. News of the server wakes the cheap ones only: a new connection costs the server a handshake, which must not fall into the middle of a change
-//! of primary.
+//! A server that is only busy gets longer deadlines ([`super::cpu_saturation`]). Runs of a probe never overlap: the next starts
+//! after the previous one ends. Server events wake only the cheap probes, because a new connection costs a handshake that must
+//! not delay a change of primary.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -284,7 +284,7 @@ impl Prober {
         let helps = self.shared.rejoin() != "reclone";
         let may = helps && !state.paused && others.is_some_and(|other| may_leave(&state, me, other));
         let may = may && !self.shared.serving.load(Ordering::Relaxed);
-        tracing::warn!(%error, may, "The server is older than its data; a replica is copied anew where it may be");
+        tracing::warn!(%error, may, "The server version is older than its data; a replica is recloned if that is safe");
         let warning = format!(
             "{} is newer than its server, and procedures, events or accounts may fail: start the newer server again, or have it copied \
              from a member that is not so (`regentctl reinit`)",

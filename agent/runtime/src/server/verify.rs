@@ -1,11 +1,11 @@
-//! Contents are compared with the primary's, in the background and for ever.
+//! Continuous background consistency checks of replicas against the primary.
 //!
 //! ```text
-//!   replica: [ driver ] ◄── Pass (core) ──► own server
+//!   replica: [ driver ] ◄── Pass (core) ──► local server
 //!                └── Question ── mTLS ──► [ answers ] ──► the primary's server, other replicas' servers
 //! ```
 //!
-//! On every member: what others ask of its server, and what it asks itself, takes a share of one processor and no more.
+//! On each member, its own checks and those that it answers are limited to a share of one CPU.
 
 mod answers;
 mod driver;

@@ -1,4 +1,4 @@
-//! After the take-over: the server outside stays closed, or people are told.
+//! Keeps the former external primary fenced after the cutover, and warns if it is not.
 
 use regent_core::standby::Verdict;
 use regent_core::state::Command;
@@ -48,10 +48,10 @@ impl Standby {
 
     async fn fence_site(&self, state: &ClusterState, address: &str) -> bool {
         if let Err(error) = self.shut(&Heir(&self.shared, state.epoch)).await {
-            tracing::error!(%error, "The other site came back, and is not closed");
+            tracing::error!(%error, "The other site is reachable again and could not be fenced");
             return false;
         }
-        tracing::warn!(address, "The other site, which was given up for lost, came back: it is closed");
+        tracing::warn!(address, "Fenced the other site, which was declared lost and is reachable again");
         self.settle(state.epoch).await;
         true
     }
@@ -61,7 +61,7 @@ impl Standby {
         let heir = view.cluster_id.clone();
         let asked = self.shared.consensus().propose(Command::RequestHandOver { epoch: state.epoch, heir }, PROPOSE).await;
         let outcome = asked.map_or_else(|error| error.to_string(), |applied| applied.to_string());
-        tracing::warn!(address, outcome, "The other site has served while this one was away: this one takes no more writes");
+        tracing::warn!(address, outcome, "The other site had a primary while this one was down; stopping writes on this site");
         format!(
             "{address} of the other site has served while this one was away: this one stops taking writes, and keeps what it holds"
         )
@@ -82,7 +82,7 @@ impl Standby {
         if open && state.gave_up_outside() {
             match self.shut(&Heir(&self.shared, state.epoch)).await {
                 Ok(_) => {
-                    tracing::warn!(address, "The old server, which was given up for lost, came back: it is closed");
+                    tracing::warn!(address, "Fenced the source server, which was declared lost and is reachable again");
                     open = false;
                 }
                 Err(error) => tracing::error!(%error, "The old server came back, and is not closed"),

@@ -1,4 +1,4 @@
-//! Closing the server outside for a take-over, and opening it again.
+//! Fences the external primary for a cutover, and unfences it for a rollback.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,11 +69,11 @@ impl Standby {
             tracing::debug!(%error, "The other site may take longer to stop");
         }
         let permit = Term { shared: &self.shared, epoch };
-        tracing::info!(address = self.address(), "Closing the server outside");
+        tracing::info!(address = self.address(), "Fencing the external primary");
         self.announce(epoch, false).await;
         match self.end_writes(&permit).await {
             Ok(position) => {
-                tracing::info!(%position, "The server outside is closed");
+                tracing::info!(%position, "Fenced the external primary");
                 let (member, reason) = (MemberId::OUTSIDE, "take-over".to_owned());
                 let vacate = Command::Vacate { member, epoch, reason, position: Some(position.clone()) };
                 *unsettled = self.now(epoch);
@@ -84,9 +84,9 @@ impl Standby {
                 agreed.is_ok_and(|applied| applied.is_done()).then_some(Answer::Vacated { epoch, position: Some(position) })
             }
             Err(error) => {
-                tracing::warn!(%error, "The server outside is not closed");
+                tracing::warn!(%error, "Cannot fence the external primary");
                 if let Err(error) = self.open(&permit).await {
-                    tracing::error!(%error, "The server outside may be closed still");
+                    tracing::error!(%error, "The external primary may still be fenced");
                     return None;
                 }
                 self.announce(epoch, true).await;

@@ -1,5 +1,5 @@
-//! Moving in by logical replication ([`regent_core::logical`]): the agent of the primary sees to it, one turn after the other. Each turn begins
-//! with the note and a look at both servers, so any agent can go on where another has ended.
+//! Online migration by logical replication ([`regent_core::logical`]), driven in rounds by the primary's agent. Each round first
+//! reads the stored migration state and observes both servers, so any agent can resume another's work.
 
 mod backoff;
 mod cutover;
@@ -77,7 +77,7 @@ async fn turns(shared: &Shared) {
         let pause = turned.unwrap_or_else(|error| {
             let words = Some(format!("moving in: {error}"));
             if shared.moving_in.warning() != words {
-                tracing::warn!(%error, "Moving in is held up");
+                tracing::warn!(%error, "The online migration is stalled");
             }
             shared.moving_in.say(words);
             AGAIN

@@ -1,4 +1,4 @@
-//! Who may close or open the server outside: asked of a majority each time.
+//! Permission to fence or unfence the external primary, confirmed by a majority each time.
 
 use std::sync::Arc;
 

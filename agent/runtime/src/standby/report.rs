@@ -1,4 +1,4 @@
-//! What the leader finds at the server outside: told to the coordinator, and mended where members could not follow.
+//! Reports the external primary's status to the coordinator, and repairs what keeps members from replicating.
 
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
@@ -147,7 +147,7 @@ impl Standby {
             // Members that have its data already follow another site whatever people have made there since.
             let follows = self.known().is_some_and(|(known, _)| known.line().is_some());
             if follows && !refusals.is_empty() {
-                tracing::warn!(refusals = refusals.join(". "), "No member could copy from the other site");
+                tracing::warn!(refusals = refusals.join(". "), "No member would be able to clone from the other site");
             } else if !refusals.is_empty() {
                 return Err(refusals.join(". "));
             }
@@ -155,7 +155,7 @@ impl Standby {
         };
         match admitted.await {
             Ok(()) => {
-                tracing::info!(address = self.address(), "The server outside lets members in");
+                tracing::info!(address = self.address(), "Granted the members access to the external primary");
                 (turn.admitted, turn.refused) = (members, None);
                 Ok(())
             }
@@ -184,10 +184,10 @@ impl Standby {
         if closed {
             let permit = Term { shared: &self.shared, epoch: primary.epoch };
             if let Err(error) = self.open(&permit).await {
-                tracing::error!(%error, "The server outside is closed, and should take writes");
+                tracing::error!(%error, "The external primary is fenced but should accept writes");
                 return;
             }
-            tracing::warn!(address = self.address(), "The server outside takes writes again");
+            tracing::warn!(address = self.address(), "The external primary accepts writes again");
         }
         if primary.phase == Phase::Appointed {
             let serving = Command::Serving { member: MemberId::OUTSIDE, epoch: primary.epoch, phases_ms: Default::default() };

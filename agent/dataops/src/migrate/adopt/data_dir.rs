@@ -1,4 +1,4 @@
-//! What files alone tell: of the old data directory, of the place where it is to lie, of this member.
+//! File-level checks of the old data directory, its destination and this member.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt as _, chown};

@@ -1,4 +1,4 @@
-//! How far an adoption has come, and the way back: `adoption.json` in the agent's directory.
+//! The adoption journal, `adoption.json` in the agent's directory. It records the progress and what a rollback needs.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

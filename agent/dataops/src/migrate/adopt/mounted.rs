@@ -1,4 +1,4 @@
-//! Settings files that are mounted into a pod count when its server is adopted, and never again. Whoever edits them later is told so.
+//! Warns about edits to configuration files mounted into a pod. They apply only once, when its server is adopted.
 
 use std::collections::BTreeSet;
 use std::fs;

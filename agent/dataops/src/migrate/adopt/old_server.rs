@@ -1,4 +1,4 @@
-//! The old server's process: found by the directory it works in, asked by its own socket, and stopped in order.
+//! Finds the old server's process by its working directory, queries it over its socket, and shuts it down cleanly.
 
 use std::collections::BTreeSet;
 use std::os::fd::{AsRawFd, OwnedFd};

@@ -1,9 +1,9 @@
-//! The same in a pod, before its agent starts. The old pod has ended, so its server is started once more, as that pod had it, where no
-//! client reaches it.
+//! Adoption in a pod, before its agent starts. The old pod is gone, so its server is started once more with the old
+//! configuration, unreachable for clients.
 //!
 //! ```text
-//!   a database on the volume, no member yet ─► old server, alone ─► examined ─► stopped ─► record claimed ─► as on any machine
-//!                                                                     └─ refused: nothing is changed, and the pod waits for a person
+//!   database on the volume, no member yet ─► isolated old server ─► check ─► stop ─► claim bootstrap record ─► as on a host
+//!                                                                     └─ refused: nothing changes, the pod waits for the user
 //! ```
 
 use std::fs;

@@ -1,5 +1,5 @@
-//! The other servers of a database that replicates by itself. The one that they receive from is adopted; theirs are stopped, and their data
-//! set aside by name: nothing of them is changed, and their members copy the cluster's.
+//! Handles the existing replicas of an adopted primary. They are stopped and their data directories are renamed, with the
+//! contents unchanged. Their members then clone from the cluster.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! What people read before and after an adoption.
+//! The reports printed before and after an adoption.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The old server of a pod, started as that pod had it: by its image's program, its settings and its files, but closed to the network.
+//! Starts a pod's old server with its original binary, configuration and files, but without network access.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};

@@ -1,4 +1,4 @@
-//! The old server's own rules for clients: they come along into a file that all members have.
+//! Imports the old server's client authentication rules into a file that all members have.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,7 +1,7 @@
-//! The way back to the old server: its data, its files, its place.
+//! Rolls back an adoption: returns the old server's data and files to their original location.
 //!
-//! Only as long as nobody else can hold anything newer. Whether another member was primary is for the person to say who has stopped
-//! them: they would promote one of theirs as soon as this one is gone.
+//! This is safe only while no other member can hold newer data. The user must stop the other members, which would otherwise fail
+//! over, and confirm that none of them has been primary.
 
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};

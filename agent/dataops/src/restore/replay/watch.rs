@@ -1,4 +1,4 @@
-//! Whether a replay is at its end, stands still, or goes on: from what its server says, look by look.
+//! Decides from successive server observations whether a replay has finished, has stalled or is progressing.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! How far a founding upon a snapshot has come, so that an interrupted one goes on. Blocks.
+//! The journal of a bootstrap from a volume snapshot, which lets an interrupted bootstrap resume. Blocks.
 //!
 //! ```text
-//!   judged ─► the data count as unfinished ─► written down ─► copies that came along are removed ─► written down ─► … ─► finished
+//!   validate ─► mark the data unfinished ─► record ─► remove leftover copies ─► record ─► … ─► finished
 //! ```
 
 use std::fs::{self, File};

@@ -1,8 +1,11 @@
-//! On a volume that a snapshot has given lies the folder of the other cluster's agent: what it has promised there is nothing to this one, and it
-//! may be another user's. It is put aside as a whole, once, before anybody has a use for a new one. Blocks.
+//! Replaces the agent directory on a volume created from a snapshot. Blocks.
+//!
+//! The directory holds the source cluster's state, which does not apply here, and another user may own it. It is moved aside as a
+//! whole, once, before anything needs the new one.
 //!
 //! ```text
-//!   regent-agent ─► regent-agent.ID (then removed, as far as it is this user's)      regent-agent.new, with the file `copied` ─► regent-agent
+//!   regent-agent ─► regent-agent.ID (then removed, as far as this user owns it)
+//!   regent-agent.new, with the file `copied` ─► regent-agent
 //! ```
 
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! Room for the log: found out before it is fetched, for each attempt would fetch all of it again. Blocks.
+//! Checks free disk space before downloading WAL or binlog, because each retry would download all of it again. Blocks.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
-//! By what the database servers of the other site are verified. Its agents tell: whoever verifies them needs to be told no more.
+//! Trust anchors for the other site's database servers. Its agents supply them, so trusting the agents is sufficient.
 //!
-//! A server that receives has one file for the whole site, so there a certificate of any of its servers is believed at all their addresses.
-//! MySQL's has that of one server only: the CAs that they make for themselves have one name, and of those OpenSSL takes any.
+//! A replica has one trust file for the whole site, so it accepts the certificate of any of those servers at all their addresses.
+//! For MySQL the file covers only one server: the self-generated CAs share one name, and OpenSSL picks any of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Who and what is made with the first database, and where the passwords are.
+//! The accounts and database created at bootstrap, and the location of their passwords.
 
 use std::path::PathBuf;
 

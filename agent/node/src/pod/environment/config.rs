@@ -1,4 +1,4 @@
-//! The agent's settings, as the environment has them.
+//! Builds the agent's configuration from the environment.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -48,7 +48,10 @@ impl Environment {
         // Refusing them would end a cluster that was made while they counted for nothing.
         let initdb = InitdbArgs::read(&self.initdb_args);
         if founds && !initdb.refused.is_empty() {
-            tracing::warn!(options = initdb.refused.join(" "), "POSTGRES_INITDB_ARGS: only locale and encoding count");
+            tracing::warn!(
+                options = initdb.refused.join(" "),
+                "POSTGRES_INITDB_ARGS: ignoring options other than locale and encoding"
+            );
         }
         let application = self.accounts.application.as_ref().zip(passwords.application).map(|(application, password_file)| {
             let Application { user, database, owner, reader, .. } = application.clone();

@@ -1,4 +1,4 @@
-//! Reads variables, one after the other, and remembers what is wrong with them.
+//! Reads environment variables and collects their errors.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! Keeps a temporary server away from the live data and the network.
 //!
-//! Every start passes through [`Isolated`]. It first redirects or refuses whatever in the copy points outside, which needs no kernel
-//! support. It then has the supervisor start the server in a [`Sandbox`], which also stops what nobody foresaw.
+//! Every start passes through [`Isolated`]. It first redirects or refuses whatever in the copy points outside, which needs no
+//! kernel support. It then has the supervisor start the server in a [`Sandbox`], which also stops what nobody foresaw.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, lchown};

@@ -1,4 +1,5 @@
-//! Finds MySQL's file keyring. A clone of encrypted tables adds a master key to it, so a temporary server must be able to write there.
+//! Finds MySQL's file keyring. A clone of encrypted tables adds a master key to it, so a temporary server must be able to write
+//! there.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

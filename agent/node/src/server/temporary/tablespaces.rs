@@ -1,4 +1,5 @@
-//! PostgreSQL's tablespaces in a copy. They lie in `pg_tblspc/<OID>` itself, because their own locations hold the live data. Blocks.
+//! PostgreSQL's tablespaces in a copy. They lie in `pg_tblspc/<OID>` itself, because their own locations hold the live data.
+//! Blocks.
 
 use std::collections::BTreeMap;
 use std::fs;

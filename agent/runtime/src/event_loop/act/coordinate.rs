@@ -1,4 +1,4 @@
-//! Outputs of the coordinator's decisions, carried out, and the cluster's first entry.
+//! Executes the coordinator's outputs, and proposes the cluster's first Raft entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +43,7 @@ impl Runtime {
             coordinator::Output::Transfer { to } => {
                 spawn(async move {
                     if let Err(error) = shared.consensus().transfer_leadership(to, PROPOSE).await {
-                        tracing::info!(%to, %error, "The leadership was not handed over");
+                        tracing::info!(%to, %error, "Cannot transfer the Raft leadership");
                     }
                 });
             }
@@ -110,7 +110,7 @@ impl Runtime {
             (Some(_), Some(_)) => Command::CreateStandby { created, settings, members },
             (Some(_), None) => {
                 tracing::error!(
-                    "The cluster is not founded: a file that `move_in` names cannot be read. Mend that, and restart this agent"
+                    "Cannot bootstrap the cluster: a file named in `move_in` cannot be read. Fix it and restart this agent"
                 );
                 return;
             }

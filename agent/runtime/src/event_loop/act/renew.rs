@@ -1,4 +1,4 @@
-//! Renewals: this member's go to the leader, and a leader answers everybody's.
+//! Lease renewals: sends this member's to the Raft leader and, on the leader, answers them.
 
 use std::sync::Arc;
 use std::time::Instant;

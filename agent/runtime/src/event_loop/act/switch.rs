@@ -1,4 +1,4 @@
-//! The supervisor's dead-man's switch: deadlines are handed to it one after the other.
+//! Sends deadlines to the supervisor's dead-man's switch, in order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ impl Runtime {
     /// In order: an `Arm` that overtook a `Disarm` would kill the next run at the old deadline.
     pub(super) fn switch(&mut self, ask: SwitchAsk) {
         if let Err(error) = self.switch.try_send(ask) {
-            tracing::error!(%error, "The supervisor is too slow: a deadline was not handed over");
+            tracing::error!(%error, "Cannot send a lease deadline: the supervisor is too slow");
         }
     }
 }
@@ -44,14 +44,14 @@ pub(crate) async fn drive_switch(shared: Arc<Shared>, mut asks: mpsc::Receiver<S
             SwitchAsk::Arm { epoch, deadline, ask } => {
                 let result = shared.host().ask(*ask, ASK).await;
                 if let Err(error) = &result {
-                    tracing::warn!(%epoch, %error, "The supervisor did not take the deadline");
+                    tracing::warn!(%epoch, %error, "The supervisor did not accept the lease deadline");
                 }
                 let input = member::Input::Armed { epoch, deadline, ok: result.is_ok() };
                 shared.send(Event::Member(Box::new(input))).await;
             }
             SwitchAsk::Disarm(epoch) => {
                 if let Err(error) = shared.host().ask(Ask::Disarm { epoch: epoch.0 }, ASK).await {
-                    tracing::warn!(%epoch, %error, "The supervisor did not disarm");
+                    tracing::warn!(%epoch, %error, "The supervisor did not disarm the dead-man's switch");
                 }
             }
         }

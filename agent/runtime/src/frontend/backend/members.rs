@@ -1,4 +1,4 @@
-//! What people have done to single members and their data: removed, left alone, compared, backed up, copied anew.
+//! API actions on individual members: removal, recovery from quorum loss, consistency check, backup and reclone.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Who takes the writes: handed over to another member or to another cluster, taken back, or taken by force.
+//! API actions that change the primary: switchover, cutover to another cluster, its rollback, and forced failover.
 
 use std::sync::Arc;
 use std::time::Duration;

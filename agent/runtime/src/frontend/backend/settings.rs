@@ -1,4 +1,4 @@
-//! Whether settings can be changed while the cluster runs: every agent must be able to read them, and readers must not be left behind.
+//! Validates settings changes on a running cluster. Every agent must be able to read them, and no CDC slot may be orphaned.
 
 use regent_api::{ActError, Backend as _};
 use regent_core::EngineKind;

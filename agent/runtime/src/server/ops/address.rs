@@ -1,4 +1,4 @@
-//! Where the databases of members accept connections.
+//! The addresses of the members' database servers.
 
 use std::time::Duration;
 

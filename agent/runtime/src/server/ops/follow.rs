@@ -1,4 +1,4 @@
-//! Following a primary, once it is proved to hold all that this member holds.
+//! Starts replication from a primary, after verifying that its history contains this member's.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Data that are no good as they are: rewound to the primary's history, or copied anew.
+//! Repairs unusable data by a rewind to the primary's history or by a reclone.
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ impl Operator {
         if !copied {
             let pump = fetch(&self.shared, self.engine.as_ref(), primary).await?;
             donor.stream = pump.as_ref().map(|pump| pump.fifo.clone());
-            tracing::info!(donor = %donor.member, "Copying the database anew");
+            tracing::info!(donor = %donor.member, "Recloning the database");
             let copied = self.engine.reclone(host, &donor).await;
             drop(pump);
             copied?;

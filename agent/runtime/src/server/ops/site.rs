@@ -1,4 +1,4 @@
-//! Receiving from another site, whose servers and data may be others than before.
+//! Replication from another site, whose servers and data may have changed.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -61,7 +61,7 @@ impl Operator {
         };
         // Its receiver may have come back there by itself.
         if let Err(error) = self.engine.freeze(self.shared.host(), None, SHORT).await {
-            tracing::warn!(%error, "The server may receive from the other site still");
+            tracing::warn!(%error, "The server may still be replicating from the other site");
         }
         Err(parted)
     }

@@ -1,4 +1,4 @@
-//! The server's start, until it answers and holds this cluster's data.
+//! Starts the server, waits until it responds, and verifies that it holds this cluster's data.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The end of writes and of the server: handed over, fenced, stopped, killed.
+//! Demotes, fences, stops or kills the server.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -79,7 +79,7 @@ pub(crate) async fn kill(shared: &Shared) -> Option<bool> {
         match timeout(SHORT, shared.host().ask(Ask::Kill, SHORT)).await {
             Ok(Ok(Done::Stopped(exited))) => return Some(exited.is_some()),
             Ok(Ok(_)) => return Some(true),
-            Ok(Err(error)) => tracing::error!(%error, "The supervisor did not kill"),
+            Ok(Err(error)) => tracing::error!(%error, "The supervisor failed to kill the server"),
             Err(_) => tracing::error!("The supervisor does not answer"),
         }
         sleep(pause).await;

@@ -1,4 +1,4 @@
-//! What other agents ask of the local server.
+//! Answers other agents' consistency check queries from the local server.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,4 @@
-//! A replica compares itself with its primary, pass after pass.
+//! Runs the passes that compare a replica with its primary.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -237,7 +237,7 @@ impl Driver {
                         sleep(Duration::from_millis(ms).min(REACH)).await;
                         continue;
                     }
-                    reply => tracing::info!(%member, ?reply, "Cannot tell which data are right"),
+                    reply => tracing::info!(%member, ?reply, "Cannot determine which data are correct"),
                 }
                 break;
             }

@@ -1,5 +1,5 @@
-//! `verify.json` beside the member's record: how far the present pass is, and what the last one found. Whatever is wrong with it, it
-//! is only a pass that begins anew.
+//! Stores the progress of the current pass and the result of the last in `verify.json`, next to the member's record. A damaged or
+//! missing file only restarts the pass.
 
 use std::path::{Path, PathBuf};
 
@@ -45,7 +45,7 @@ impl KeptFile {
         // A disk that hangs holds up nothing but this task.
         let written = tokio::task::spawn_blocking(move || write_private(&path, &text)).await;
         if let Ok(Err(error)) = written {
-            tracing::warn!(%error, path = %self.0.display(), "How far the comparison is was not written");
+            tracing::warn!(%error, path = %self.0.display(), "Cannot save the progress of the consistency check");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Each attempt at a copy locks and reads the tables of a server that people depend on: one that keeps failing is made ever less often.
+//! Backoff for a failing initial copy, because each attempt locks and reads tables on a production server.
 
 use std::time::Duration;
 

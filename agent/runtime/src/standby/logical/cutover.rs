@@ -1,4 +1,4 @@
-//! A person asks the cluster to take the writes.
+//! The cutover of a logical migration, on the user's request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ async fn lost_obstacle(logical: &Logical, note: &Note) -> Result<Option<String>,
 
 async fn carry_out(shared: &Shared, mover: &Migration, logical: &Logical, note: &Note, lost: bool) -> Result<Value, ActError> {
     let address = mover.address();
-    tracing::info!(address, lost, "Taking over");
+    tracing::info!(address, lost, "Starting the cutover");
     let taken = match lost {
         true => logical.take_over_lost(note).await.map(|note| (note, None)),
         false => logical.take_over(note).await.map(|(note, closed)| (note, Some(closed))),
@@ -85,11 +85,11 @@ async fn carry_out(shared: &Shared, mover: &Migration, logical: &Logical, note: 
         Err(error) => return Err(give_back(logical, &error).await),
     };
     if let Err(error) = logical.renew_sessions(&taken).await {
-        tracing::warn!(%error, "Sessions from before the take-over are ended at the next turn");
+        tracing::warn!(%error, "Cannot end the sessions from before the cutover; retrying in the next round");
     }
     shared.moving_in.say(None);
     let gap_ms = closed.map(|at| at.elapsed().as_millis());
-    tracing::info!(address, gap_ms, "The cluster has taken over");
+    tracing::info!(address, gap_ms, "Cutover completed");
     let message = match gap_ms {
         Some(gap_ms) => format!("take-over served: nobody could write for {gap_ms} ms\n{address} is closed and stays so"),
         None => format!("take-over served: what {address} had not sent is lost, and it is closed if it comes back"),
@@ -99,7 +99,7 @@ async fn carry_out(shared: &Shared, mover: &Migration, logical: &Logical, note: 
 
 /// At once, for nobody can write meanwhile. What cannot be done now the next turn does.
 async fn give_back(logical: &Logical, why: &EngineError) -> ActError {
-    tracing::warn!(error = %why, "The take-over has failed");
+    tracing::warn!(error = %why, "Cutover failed");
     let is_open = match logical.note().await {
         Ok(Some(note)) if note.stage == Stage::Following => true,
         Ok(Some(note)) if cutover::needs_rollback(note.stage) => logical.give_back(&note).await.is_ok(),

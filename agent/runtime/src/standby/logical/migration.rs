@@ -1,4 +1,4 @@
-//! One turn: what the note's stage, and the look at both servers, ask for.
+//! One migration round: acts on the stored stage and the observed state of both servers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,7 +91,7 @@ impl Migration {
             Stage::Following => return self.follow(shared, &logical, &note).await,
             Stage::Closing | Stage::Opening => {
                 logical.give_back(&note).await?;
-                tracing::warn!(address = self.address(), "A take-over has not succeeded: the old server takes writes again");
+                tracing::warn!(address = self.address(), "Cutover rolled back: the source server accepts writes again");
             }
             Stage::Taken => drop(logical.renew_sessions(&note).await?),
             Stage::Tidying => {
