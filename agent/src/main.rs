@@ -1,4 +1,6 @@
-//! `regent`: the agent beside a database server, and the supervisor that owns the server.
+//! The `regent` binary: parses the command line and runs the agent, the supervisor or a data operation.
+//!
+//! The doc comments on commands and arguments are its `--help` text and the source of `docs/reference/regent.md`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -13,9 +15,9 @@ use regent_node::server::temporary;
 use regent_node::{config, logs, pod, setup};
 use regent_supervisor::{Namespace, Options};
 
-/// Failover for MySQL, MariaDB and PostgreSQL, decided by agents beside the servers.
+/// Run MySQL, MariaDB or PostgreSQL with automatic failover.
 #[derive(Parser)]
-#[command(version, about, long_about = None)]
+#[command(version, long_about = None)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -25,134 +27,143 @@ struct Cli {
 #[derive(Subcommand)]
 #[command(defer = true)]
 enum Command {
-    /// Run the agent; the supervisor runs beside it.
+    /// Run the agent. The supervisor must be started separately.
     Agent(AgentArgs),
-    /// Run supervisor and agent together, on a plain machine.
+    /// Run the supervisor and the agent together on a VM or bare-metal host.
     Run(AgentArgs),
-    /// Run the supervisor: `regent supervise --socket S --data-dir D --run-dir R -- mysqld`.
+    /// Run the supervisor, which starts and stops the database server.
+    #[command(after_help = "Examples:
+  regent supervise --socket /run/regent/supervisor.sock --data-dir /var/lib/regent/db/data --run-dir /run/regent/db -- mysqld")]
     Supervise(SuperviseArgs),
-    /// Store the log of this member's server while it is primary, and make backups at their hour; `regent run` starts it.
+    /// Archive the WAL or binlog while this member is primary, and take scheduled backups. `regent run` starts this process.
     Archive(archiver::Args),
-    /// Make the certificates of a cluster's agents; adds members to a CA that exists.
+    /// Create a CA and the agents' certificates, or add members to an existing CA.
+    #[command(after_help = "Examples:
+  regent certs --dir tls --cluster shop --member 1=db1 --member 2=db2 --member 3=db3")]
     Certs(CertsArgs),
-    /// Check a settings file, and change nothing.
+    /// Validate a configuration file without changing anything.
     Check {
-        /// The settings file.
+        /// Validate this configuration file.
         #[arg(long)]
         config: PathBuf,
     },
-    /// Make a backup of this member's database now.
+    /// Take a base backup of this member's database now.
     Backup(backup::Args),
-    /// Found a cluster upon a backup, as it was at any instant.
+    /// Bootstrap a cluster from a backup, restored to a point in time (PITR).
     Restore(restore::Args),
-    /// What runs in a pod upon a copy of a data volume that a snapshot has given; Regent's controllers write the command.
+    /// Verify or restore a volume snapshot in a pod. Regent's controllers generate this command.
     #[command(hide = true)]
     Volume(restore::snapshot::Args),
-    /// Found a cluster upon the data of a server that runs already: same data, accounts and settings, and a way back.
+    /// Migrate a running server in place, keeping its data, accounts and parameters. Can be rolled back.
+    #[command(after_help = "Examples:
+  regent adopt --config regent.yaml --from /var/lib/mysql --dry-run
+  regent adopt --config regent.yaml --from /var/lib/mysql --stop-unit mysql.service")]
     Adopt(adopt::AdoptArgs),
-    /// Look at the server outside that `move_in` names: all that keeps members from receiving from it, and what does not come along.
+    /// Check the source server in `move_in` for an online migration. Report what blocks replication and what is not migrated.
     MoveIn(online::Args),
-    /// Bring PostgreSQL's data to another major version: first on a copy, which says what cannot work and how long it takes.
+    /// Upgrade PostgreSQL to a new major version. Rehearse on a copy first to find incompatibilities and the time needed.
+    #[command(after_help = "Examples:
+  regent upgrade --config regent.yaml --to /usr/lib/postgresql/18/bin --rehearse")]
     Upgrade(upgrade::Args),
-    /// Print which versions of the database servers Regent works with, as a table in Markdown.
+    /// Print the supported database versions as a Markdown table.
     Versions,
-    /// End the agent of this pod, so that it is started anew from the image that the pod names by now.
+    /// Stop this pod's agent so that it restarts from the image now in the pod's spec.
     Restart,
-    /// Copy this binary, for an init container that brings it into the database's container.
+    /// Copy this binary for use in the database container. Runs in an init container.
     Install {
-        /// Refuse if this volume holds a database that Regent did not make.
+        /// Fail if this volume holds a database that Regent did not create.
         #[arg(long)]
         volume: Option<PathBuf>,
-        /// Make this directory, if this user may: where the kubelet makes it, on some volumes it belongs to root.
+        /// Create this directory if permitted. On some volumes it would belong to root if the kubelet created it.
         #[arg(long)]
         make: Option<PathBuf>,
         #[command(flatten)]
         handover: install::Handover,
-        /// Where to: a path, or a directory.
+        /// Copy to this file or directory.
         target: PathBuf,
     },
-    /// Copy the programs of this image's PostgreSQL, for an init container that brings them beside a newer version.
+    /// Copy this image's PostgreSQL binaries for use next to a newer major version. Runs in an init container.
     Carry {
-        /// The server's program.
+        /// Use this server binary.
         #[arg(long, default_value = "postgres")]
         program: PathBuf,
-        /// Where to: an empty directory, whose path is the same beside the newer version.
+        /// Copy to this empty directory. It must have the same path in the newer version's container.
         target: PathBuf,
     },
-    /// Make the agent's folder on a pod's volume this user's own, for an init container.
+    /// Take ownership of the agent's directory on a pod's volume. Runs in an init container.
     #[command(hide = true)]
     Folder {
-        /// Open it to the group instead: the agent gets another user.
+        /// Grant access to the group instead, because the agent will run as another user.
         #[arg(long)]
         share: bool,
-        /// Where the volume refuses that, share it with its owner.
+        /// Share the directory with its owner if the volume does not allow taking ownership.
         #[arg(long, conflicts_with = "share")]
         or_group: bool,
-        /// Leave it open until the agent starts: who is to found a cluster after all must see that there is none.
+        /// Leave the directory accessible until the agent starts, so that a bootstrap step can check that no cluster exists.
         #[arg(long, conflicts_with = "share")]
         early: bool,
-        /// The folder.
+        /// Change this directory.
         path: PathBuf,
     },
 }
 
 #[derive(clap::Args)]
 struct AgentArgs {
-    /// The settings file.
+    /// Read this configuration file.
     #[arg(long, env = "REGENT_CONFIG", required_unless_present = "kubernetes")]
     config: Option<PathBuf>,
-    /// Settings from the environment that the injection webhook writes; for `regent agent` only.
+    /// Read the configuration from the environment that the injection webhook sets. Only for `regent agent`.
     #[arg(long, conflicts_with = "config")]
     kubernetes: bool,
-    /// Given to the agent by the first process of its container, which starts it.
+    /// Run as the child of the container's first process, which passes this flag.
     #[arg(long, hide = true, requires = "kubernetes")]
     kept: bool,
-    /// How log lines look. What is logged is said by RUST_LOG.
+    /// Set the log format. RUST_LOG sets the log level.
     #[arg(long, value_enum, default_value_t = LogFormat::Text, env = "REGENT_LOG_FORMAT")]
     log_format: LogFormat,
 }
 
 #[derive(clap::Args)]
 struct SuperviseArgs {
-    /// Unix socket for the agent.
+    /// Listen for the agent on this Unix socket.
     #[arg(long)]
     socket: PathBuf,
-    /// Data directory of the server.
+    /// Use this data directory for the server.
     #[arg(long)]
     data_dir: PathBuf,
-    /// Directory for sockets, pid and secret files.
+    /// Keep sockets, PID files and secret files in this directory.
     #[arg(long)]
     run_dir: PathBuf,
-    /// User of the server: a name or a number.
+    /// Run the server as this user (name or UID).
     #[arg(long)]
     user: Option<String>,
-    /// User of the agent: besides root nobody else may connect. Without it the agent must be the supervisor's own user, or root. Where the
-    /// supervisor is not root, the two need a group in common.
+    /// Accept connections only from this user and root. By default the agent must run as the supervisor's user or root. Unless
+    /// the supervisor runs as root, the two users need a common group.
     #[arg(long)]
     agent: Option<String>,
-    /// Root file system of the server, entered by chroot; data and run directory keep their paths in it.
+    /// Run the server in this chroot. The data and run directories keep their paths inside it.
     #[arg(long)]
     root: Option<PathBuf>,
-    /// Never make a PID namespace.
+    /// Do not create a PID namespace.
     #[arg(long)]
     no_namespace: bool,
-    /// Given by the process that starts a server for itself alone: it ends with that one.
+    /// Exit when this process exits. Used for temporary servers.
     #[arg(long, hide = true, value_name = "PID")]
     bound_to: Option<u32>,
-    /// The server's program, and arguments that it always gets.
+    /// Run this server binary, always with these arguments.
     #[arg(last = true, required = true)]
     command: Vec<String>,
 }
 
 #[derive(clap::Args)]
 struct CertsArgs {
-    /// Where to.
+    /// Write the certificates and keys to this directory.
     #[arg(long)]
     dir: PathBuf,
-    /// Name of the cluster.
+    /// Issue the certificates for this cluster name.
     #[arg(long)]
     cluster: String,
-    /// A member, as ID=NAME; once for each.
+    /// Issue a certificate for this member, given as ID=NAME. Repeat for each member.
     #[arg(long = "member", required = true, value_parser = parse_member)]
     members: Vec<(u64, String)>,
 }

@@ -1,4 +1,6 @@
-//! Settings of a cluster, agreed on by Raft. What cannot be safe is refused with the inequality that fails.
+//! Cluster settings, replicated by Raft. Unsafe values are rejected with the inequality that they violate.
+//!
+//! `chaos/reference/generate.py` copies the settings' doc comments into `docs/reference/configuration.md`.
 
 mod first;
 
@@ -23,32 +25,41 @@ pub const NO_BRAKE: &str = "max_backlog_ms is for MySQL and MariaDB: remove it";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Written")]
 pub struct Settings {
-    /// What a commit waits for.
+    /// [Replication mode](../concepts/durability.md). `sync` waits for replicas and degrades if too few are left. `strict` blocks
+    /// writes instead. `async` never waits. Default: `sync`.
     pub durability: Durability,
-    /// How many replicas must acknowledge a commit; 0 stands for half the database members, rounded down.
+    /// Number of replicas that must acknowledge a commit. `0` means half the database members, rounded down. The effective
+    /// maximum is 1 for MariaDB, otherwise the number of replicas. Default: `0`.
     pub required_acks: u32,
-    /// What a replica's acknowledgement says (MySQL, MariaDB). Older agents could not read it, so what they do is not written.
+    /// MySQL and MariaDB: when a replica acknowledges a transaction. With `memory`, once its kernel has it. With `disk`, once it
+    /// is on disk, which is [much slower](../concepts/durability.md). Clusters that predate this setting keep `disk`. Default:
+    /// `memory`.
+    // Older agents cannot read this field or the next two, so each is omitted while it has the value that they assume.
     #[serde(skip_serializing_if = "Acknowledge::is_disk")]
     pub acknowledge: Acknowledge,
-    /// Whether servers write what readers of changes need (PostgreSQL). Written as the one before.
+    /// PostgreSQL: write the WAL that [CDC consumers](../connect/cdc.md) need. A change restarts the replicas one by one, then
+    /// switches the primary over. Default: `false`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub change_data_capture: bool,
-    /// Commits are slowed down so that a replica can apply what it holds within this (MySQL, MariaDB); 0: never. Written as the one before.
+    /// MySQL and MariaDB only. [Throttle commits](../concepts/durability.md) so that a replica can apply its backlog within this
+    /// time. Minimum 200. `0` or `null` disables throttling. Default: `300` at bootstrap.
     #[serde(skip_serializing_if = "is_off")]
     pub max_backlog_ms: u64,
-    /// How long a primary may write after its last confirmed renewal was sent. Default 3 s.
+    /// How long a primary may accept writes after sending its last confirmed lease renewal. Minimum 500. Default: `3000`.
     pub lease_ms: u64,
-    /// Deadline of one call between agents. Default lease / 10.
+    /// Timeout of one call between agents. Minimum 20. Default: `300` (lease / 10).
     pub rpc_timeout_ms: u64,
-    /// Time inside the lease reserved for a soft fence before the supervisor kills. Default lease / 4.
+    /// Time reserved for fencing at the end of the lease. Minimum 50. Default: `750` (lease / 4).
     pub stop_budget_ms: u64,
-    /// Time inside the stop budget that the supervisor keeps for the kill itself.
+    /// Time reserved at the end of the stop budget for the supervisor to kill the server. Minimum 20. Default: `300` (lease /
+    /// 10).
     pub kill_budget_ms: u64,
-    /// How long health checks may fail before the primary stops renewing. Default lease / 2.
+    /// How long health probes may fail before the primary gives up its epoch. [Some cases](#health-probe-timeouts) allow a
+    /// multiple of it. Minimum 100. Default: `1500` (lease / 2).
     pub health_budget_ms: u64,
-    /// Failover.
+    /// Failover limits and timeouts. Default: as listed below.
     pub failover: Failover,
-    /// Sync set.
+    /// Timeouts for the sync set, the members that take part in synchronous replication. Default: as listed below.
     pub sync: Sync,
 }
 
@@ -99,15 +110,19 @@ pub enum Acknowledge {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Failover {
-    /// Least time between two failovers; sooner, the primary is restarted in place. Default 0: no such rule.
+    /// If the primary crashes within this time of the last primary change, Regent restarts it instead of failing over. `0`
+    /// disables the rule. Default: `0`.
     pub min_interval_ms: u64,
-    /// `async` only: a candidate that lacks more than this (bytes for PostgreSQL, transactions else) is refused.
+    /// `async` only. Maximum replication lag of a failover candidate, in bytes (PostgreSQL) or transactions (MySQL, MariaDB).
+    /// **Set it for MySQL and MariaDB**, where the default allows a million transactions. Default: `1048576`.
     pub max_lag: u64,
-    /// How long an appointed member may take until it serves.
+    /// Time allowed for a promotion. While the member's agent responds, it doubles after each consecutive failed promotion, up to
+    /// 16 times this value. Minimum 500. Default: `5000`.
     pub serving_timeout_ms: u64,
-    /// How long a restart in place may take until it becomes a failover.
+    /// How long a restart under `min_interval_ms` may take before Regent fails over. Also how long a failover that may lose
+    /// writes waits for a more advanced member that is still applying transactions. Default: `10000`.
     pub restart_timeout_ms: u64,
-    /// How long replicas that still hear the primary may hold up a failover after missed renewals.
+    /// How long replicas that still hear from an unreachable primary's server may delay the failover. Default: `3000`.
     pub corroboration_ms: u64,
 }
 
@@ -115,9 +130,10 @@ pub struct Failover {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Sync {
-    /// With fewer than the required replicas attached for this long, a `sync` cluster degrades.
+    /// `sync` only. The cluster degrades after this long with fewer connected replicas than required. It degrades immediately if
+    /// no other member responded during the promotion. Minimum 100. Default: `2000`.
     pub degrade_after_ms: u64,
-    /// A member that was absent for this long leaves the sync set.
+    /// A member that is absent for this long leaves the sync set, if enough members remain. Minimum 500. Default: `10000`.
     pub evict_after_ms: u64,
 }
 

@@ -1,4 +1,4 @@
-//! What can be said on the command line.
+//! The command line of `regentctl`. The doc comments are its `--help` text and the source of `docs/reference/regentctl.md`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,53 +8,53 @@ use clap_complete::Shell;
 
 pub(crate) const CODES: &str = "\
 Exit codes:
-  0  done
+  0  success
   1  the cluster refused, or the change was rolled back
-  2  wrong usage or configuration
-  3  no member answered, or there is no leader
-  4  not allowed: token or certificate missing or wrong
-  5  outcome unknown: look at the cluster before you ask again";
+  2  invalid usage or configuration
+  3  no member responded, or there is no Raft leader
+  4  not authorized: the token or certificate is missing or invalid
+  5  outcome unknown: check the cluster's state before you retry";
 
 const HELP: &str = "
 
-Addresses come from --address, else REGENTCTL_ADDRESS, else --config, else ~/.config/regent/ctl.yaml, else 127.0.0.1:8008.
-The file may hold: addresses (a list), token_file, ca, cert, key, server_name.
+Addresses come from the first of: --address, REGENTCTL_ADDRESS, --config, ~/.config/regent/ctl.yaml, 127.0.0.1:8008.
+The file accepts these keys: addresses (a list), token_file, ca, cert, key, server_name.
 
-In Kubernetes: link this program as `kubectl-regent` into a folder of PATH, then `kubectl regent list -n NAMESPACE DATABASE`.";
+On Kubernetes, link this binary into your PATH as `kubectl-regent`, then run `kubectl regent list -n NAMESPACE DATABASE`.";
 
-/// Looks at a Regent cluster and changes it, through any member.
+/// Inspect and manage a Regent cluster through any of its members.
 #[derive(Debug, Parser)]
 #[command(name = "regentctl", version, after_help = format!("{CODES}{HELP}"))]
 pub(crate) struct Args {
-    /// Members to ask, the next one when one does not answer: host:port[,host:port…]; https://host:port for TLS.
-    #[arg(long, short, global = true, env = "REGENTCTL_ADDRESS", value_delimiter = ',')]
+    /// Connect to these members, trying each in turn: host:port[,host:port…]. Use https://host:port for TLS.
+    #[arg(long, short, global = true, env = "REGENTCTL_ADDRESS", value_delimiter = ',', help_heading = "Connection")]
     pub(crate) address: Vec<String>,
-    /// File with the connection.
-    #[arg(long, global = true, env = "REGENTCTL_CONFIG")]
+    /// Read the connection options from this file.
+    #[arg(long, global = true, env = "REGENTCTL_CONFIG", help_heading = "Connection")]
     pub(crate) config: Option<PathBuf>,
-    /// How to print.
-    #[arg(long, short, global = true, value_enum, default_value = "table")]
+    /// Set the output format.
+    #[arg(long, short, global = true, value_enum, default_value = "table", help_heading = "Output")]
     pub(crate) output: Output,
-    /// File with the bearer token that allows changes. In a pod that Regent was injected into it is set.
-    #[arg(long, global = true, env = "REGENTCTL_TOKEN_FILE")]
+    /// Authorize changes with the bearer token in this file. Already set in Regent's pods.
+    #[arg(long, global = true, env = "REGENTCTL_TOKEN_FILE", help_heading = "Connection")]
     pub(crate) token_file: Option<PathBuf>,
-    /// Certificates (PEM) to trust; makes every connection TLS.
-    #[arg(long = "cacert", alias = "ca", global = true)]
+    /// Trust these CA certificates (PEM) and use TLS for every connection.
+    #[arg(long = "cacert", alias = "ca", global = true, help_heading = "Connection")]
     pub(crate) ca: Option<PathBuf>,
-    /// Own certificate (PEM), allows changes.
-    #[arg(long, global = true, requires = "key")]
+    /// Authorize changes with this client certificate (PEM).
+    #[arg(long, global = true, requires = "key", help_heading = "Connection")]
     pub(crate) cert: Option<PathBuf>,
-    /// Its key (PEM).
-    #[arg(long, global = true, requires = "cert")]
+    /// Read the client certificate's private key (PEM) from this file.
+    #[arg(long, global = true, requires = "cert", help_heading = "Connection")]
     pub(crate) key: Option<PathBuf>,
-    /// Name that the members' certificates carry, where it is not the host of the address.
-    #[arg(long, global = true)]
+    /// Expect this name in the members' certificates instead of the host in the address.
+    #[arg(long, global = true, help_heading = "Connection")]
     pub(crate) server_name: Option<String>,
-    /// Limit of one request: 500ms, 5s.
-    #[arg(long, global = true, default_value = "5s", value_parser = duration)]
+    /// Limit each request to this duration, such as 500ms or 5s.
+    #[arg(long, global = true, default_value = "5s", value_parser = duration, help_heading = "Connection")]
     pub(crate) timeout: Duration,
-    /// Say on stderr which address and file are used; on a terminal it does so anyway.
-    #[arg(long, short, global = true)]
+    /// Print the address and file in use to stderr. Always on for table output on a terminal.
+    #[arg(long, short, global = true, help_heading = "Output")]
     pub(crate) verbose: bool,
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -62,165 +62,190 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Members, roles, lag, lease and why a member cannot be appointed.
+    /// List members with their role, replication lag, lease and any reason they cannot be promoted.
+    #[command(after_help = "Examples:
+  regentctl list --address db1:8008,db2:8008
+  regentctl list --serving --output json")]
     List {
-        /// Fail with exit code 1 unless a primary serves: for scripts.
+        /// Exit with code 1 unless a primary is serving.
         #[arg(long)]
         serving: bool,
     },
-    /// Appointments and switchovers that were given up, with their reasons; oldest first.
+    /// List promotions and aborted switchovers with their reasons, oldest first.
     History,
-    /// The list, again and again; q or Ctrl-C ends. Not on a terminal: one line per change.
+    /// Refresh the member list until you press q or Ctrl-C. Without a terminal, print one line per change.
     Watch {
-        /// Time between two looks.
+        /// Refresh at this interval.
         #[arg(long, short = 'n', default_value = "1s", value_parser = duration)]
         interval: Duration,
     },
-    /// Planned change of primary. Waits for replicas to catch up while writes continue.
-    #[command(
-        after_help = "Examples:\n  regentctl switchover --dry-run --wait 1s   # is anything in the way?\n  regentctl switchover --to m2 --wait 10m"
-    )]
+    /// Switch the primary role to a replica. Writes continue while replicas catch up.
+    #[command(after_help = "Examples:
+  regentctl switchover --dry-run --wait 1s   # check for blockers
+  regentctl switchover --to m2 --wait 10m")]
     Switchover(Change),
-    /// A switchover; with --allow-data-loss the appointment of a member that may lack acknowledged writes. Waits for its end.
+    /// Promote a replica and wait for the result. Without --allow-data-loss this is a switchover.
+    #[command(after_help = "Examples:
+  regentctl failover --to m2 --allow-data-loss --dry-run")]
     Failover {
         #[command(flatten)]
         change: Change,
-        /// Appoint even a member that may lack acknowledged writes.
+        /// Promote a member even if it may lack acknowledged writes.
         #[arg(long)]
         allow_data_loss: bool,
     },
-    /// End the writes of the server outside for which this cluster stands by, and serve in its place; waits for the end.
+    /// Stop writes on the source and promote this standby cluster.
     ///
-    /// The server outside is closed, all that it wrote is received, a member is appointed. If any of it takes too long, the server outside
-    /// goes on as before.
+    /// Regent fences the source, receives its remaining transactions and promotes a member. If a step times out, the source
+    /// resumes writes. The command waits for the result.
+    #[command(visible_alias = "cutover")]
+    #[command(after_help = "Examples:
+  regentctl take-over --dry-run
+  regentctl cutover --when-possible")]
     TakeOver {
         #[command(flatten)]
         change: Change,
-        /// The server outside is gone for good: accept the loss of what never came here.
+        /// Declare the source permanently lost and accept the loss of unreplicated transactions.
         #[arg(long)]
         lost: bool,
-        /// Wait, for as long as it takes, until nothing stands against it: where people close the server outside themselves, until they have.
+        /// Wait without a time limit until nothing blocks the cutover, for example until you have fenced the source yourself.
         #[arg(long, conflicts_with_all = ["lost", "dry_run"])]
         when_possible: bool,
     },
-    /// Automatic failover off.
+    /// Disable automatic failover (enter maintenance mode).
     Pause,
-    /// Automatic failover on.
+    /// Enable automatic failover (leave maintenance mode).
     Resume,
-    /// Settings that all members share.
+    /// Show or change the cluster settings, which all members share.
     Config {
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    /// Copy the data of a replica anew.
+    /// Reclone a replica, replacing its data with a fresh copy.
+    #[command(visible_alias = "reclone")]
+    #[command(after_help = "Examples:
+  regentctl reinit m3
+  regentctl reclone m3 --force")]
     Reinit {
-        /// Whose: name or id.
+        /// Reclone this member (name or ID).
         member: String,
-        /// Even if it looks healthy.
+        /// Reclone even if the replica appears healthy.
         #[arg(long)]
         force: bool,
-        /// Do not ask.
+        /// Skip the confirmation prompt.
         #[arg(long, short)]
         yes: bool,
     },
-    /// Whether the replicas hold what the primary holds: when each was last proven equal, and how far the present comparison is.
+    /// Show when each replica last matched the primary, and the progress of the current consistency check.
+    #[command(after_help = "Examples:
+  regentctl verify m2 --wait 2h")]
     Verify {
-        /// Whose: name or id; all replicas' where nobody is named.
+        /// Select one replica (name or ID) instead of all.
         member: Option<String>,
-        /// Begin a comparison at once.
+        /// Start a consistency check now.
         #[arg(long)]
         now: bool,
-        /// Begin one, wait for its end, so long at most, and fail with exit code 1 unless all are proven equal: 10m, 2h.
+        /// Start a check and wait up to this long, such as 10m or 2h. Exit with code 1 unless all selected replicas match.
         #[arg(long, value_parser = duration)]
         wait: Option<Duration>,
     },
-    /// After a majority of the agents was lost for good: one member goes on, and the others join it as new members.
+    /// Recover from permanent quorum loss. One member continues, and the others rejoin as new members.
+    #[command(after_help = "Examples:
+  regentctl recover m1 --dry-run")]
     Recover {
-        /// Who is left: name or id. Of several, the one that holds most.
+        /// Continue with this surviving member (name or ID). If several survive, choose the most advanced one.
         member: String,
-        /// Check only, and say what would be done.
+        /// Run the checks and show the plan without changing anything.
         #[arg(long)]
         dry_run: bool,
-        /// Do not ask.
+        /// Skip the confirmation prompt.
         #[arg(long, short)]
         yes: bool,
     },
-    /// Backups: what there is, how they are, and one more.
+    /// List backups, show their status, or start a backup.
     Backup {
         #[command(subcommand)]
         command: BackupCommand,
     },
-    /// Bring the whole cluster back to another instant, from its backups, while it runs.
+    /// Restore the running cluster from its backups to a point in time (PITR).
     ///
-    /// The backup is brought back beside the data of one member; the cluster serves until it is ready, then for a moment not at all. What
-    /// there was is kept until --done, and comes back by --undo.
+    /// One member restores the backup next to its current data. The cluster serves until that copy is ready, then is briefly
+    /// unavailable. Regent keeps the pre-restore data until --done. Use --undo to roll back.
+    #[command(after_help = "Examples:
+  regentctl restore --at '2026-11-21 11:00:00+01' --dry-run
+  regentctl restore --latest
+  regentctl restore --done")]
     Restore(Restore),
-    /// Bring PostgreSQL's data to the major version of the pods' image, while the cluster runs.
+    /// Upgrade a running PostgreSQL cluster to the major version of its pods' image.
     ///
-    /// First with --rehearse: on a copy, which tells what cannot work and how long it takes. The data of before are kept until `restore --done`,
-    /// and come back by `restore --undo`. On plain machines `regent upgrade` does it.
+    /// Run --rehearse first. It upgrades a copy and reports incompatibilities and the time needed. Regent keeps the pre-upgrade
+    /// data until `restore --done`. Use `restore --undo` to roll back. Outside Kubernetes, use `regent upgrade`.
+    #[command(after_help = "Examples:
+  regentctl upgrade --member shop-2 --rehearse
+  regentctl upgrade --member shop-2")]
     Upgrade(Upgrade),
-    /// Members: who they are, how to add one, and removal.
+    /// List members, show how to add one, or remove one.
     Member {
         #[command(subcommand)]
         command: MemberCommand,
     },
-    /// Certificates of the members: until when they are good, and another CA in the place of the old one.
+    /// Show when the members' certificates expire, or rotate the CA.
     Certs {
         #[command(subcommand)]
         command: Option<CertsCommand>,
     },
-    /// Passwords of accounts in the databases: Regent's own, and yours.
+    /// Rotate the passwords of Regent's database accounts or of user accounts.
     Passwords {
         #[command(subcommand)]
         command: PasswordsCommand,
     },
-    /// Completion script for a shell.
+    /// Print a shell completion script.
     Completion {
-        /// Which shell.
+        /// Generate the script for this shell.
         shell: Shell,
     },
 }
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Change {
-    /// To whom: name or id; the best candidate where nobody is named.
+    /// Promote this member (name or ID) instead of the best candidate.
     #[arg(long)]
     pub(crate) to: Option<String>,
-    /// Do not wait for replicas or long writes, and accept a replica that is too old to follow. Writes may stall; none is lost.
+    /// Do not wait for replicas or long-running writes, and proceed even if a replica is too old to follow. Writes may stall, but
+    /// none is lost.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Check only, and say what would be done.
+    /// Run the checks and show the plan without changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Do not ask.
+    /// Skip the confirmation prompt.
     #[arg(long, short)]
     pub(crate) yes: bool,
-    /// How long to wait for replicas to catch up, and then for the result.
+    /// Wait up to this long for replicas to catch up, and then for the result.
     #[arg(long, default_value = "60s", value_parser = duration)]
     pub(crate) wait: Duration,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
-    /// Ids, names, addresses, and what stands between each and a full member.
+    /// List each member's ID, name and addresses, and what it still lacks for full membership.
     List,
-    /// What a new member's settings file says of the cluster.
+    /// Print the cluster's part of a new member's configuration file.
     AddHint,
-    /// Remove a member, for good: its id is never used again. It stops its server.
+    /// Remove a member permanently. The member stops its server, and its ID is never reused.
     Remove {
-        /// Whom: name or id.
+        /// Remove this member (name or ID).
         member: String,
-        /// Check only, and say what would be done.
+        /// Run the checks and show the plan without changing anything.
         #[arg(long)]
         dry_run: bool,
-        /// Even if the cluster tolerates less without it.
+        /// Remove the member even if that reduces fault tolerance.
         #[arg(long)]
         force: bool,
-        /// Do not ask.
+        /// Skip the confirmation prompt.
         #[arg(long, short)]
         yes: bool,
-        /// How long to wait for the end.
+        /// Wait up to this long for the removal to finish.
         #[arg(long, default_value = "60s", value_parser = duration)]
         wait: Duration,
     },
@@ -228,80 +253,86 @@ pub(crate) enum MemberCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PasswordsCommand {
-    /// Put new passwords before the present ones, while everything runs: the accounts change once all members have them.
-    Rotate(NewPasswords),
-    /// Give an account of yours another password. Whoever has the old one gets in until a stated time, through failovers too.
+    /// Rotate the passwords of Regent's own accounts without downtime.
     ///
-    /// With PostgreSQL the name changes as well: app and app_2 take turns, and are the same role. For an object of kind Database:
-    /// kubectl annotate database NAME regent.dev/new-passwords=24h
+    /// The command writes each new password above the current one. The accounts change once all members have the new passwords.
+    Rotate(NewPasswords),
+    /// Change a user account's password. The old one stays valid for a grace period, even across failovers.
+    ///
+    /// With PostgreSQL the login name changes too: app and app_2 alternate and act as the same role. For a Database resource,
+    /// run: kubectl annotate database NAME regent.dev/new-passwords=24h
+    #[command(after_help = "Examples:
+  regentctl passwords change app --file new-password --keep 7d")]
     Change(AccountPassword),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AccountPassword {
-    /// Its name, for example app.
+    /// Change this account, for example app.
     pub(crate) account: String,
-    /// Where the new password is written before anything else is done. What the file holds already is taken as it is.
+    /// Write the new password to this file before changing anything. If the file already holds a password, use that one.
     #[arg(long)]
     pub(crate) file: PathBuf,
-    /// How long the old one stays good: 1h, 7d.
+    /// Keep the old password valid for this long, such as 1h or 7d.
     #[arg(long, default_value = "24h", value_parser = duration)]
     pub(crate) keep: Option<Duration>,
-    /// The old one ends at once: somebody has it who must not.
+    /// Revoke the old password immediately, for example after a leak.
     #[arg(long, conflicts_with = "keep")]
     pub(crate) now: bool,
-    /// Do not ask.
+    /// Skip the confirmation prompt.
     #[arg(long, short)]
     pub(crate) yes: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct NewPasswords {
-    /// The members' password file (admin_password_file, replication_password_file); once for each.
+    /// Update this password file (admin_password_file or replication_password_file). Repeat for each file.
     #[arg(long, required_unless_present = "secret", conflicts_with = "secret")]
     pub(crate) file: Vec<PathBuf>,
-    /// In Kubernetes: kubectl get secret NAME-regent -o json | regentctl passwords rotate --secret --yes | kubectl replace -f -
+    /// Read a Kubernetes Secret from stdin and print the updated one: kubectl get secret NAME-regent -o json | regentctl
+    /// passwords rotate --secret --yes | kubectl replace -f -
     #[arg(long)]
     pub(crate) secret: bool,
-    /// Check only, and say what would be done.
+    /// Run the checks and show the plan without changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Do not ask.
+    /// Skip the confirmation prompt.
     #[arg(long, short)]
     pub(crate) yes: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CertsCommand {
-    /// Until when each is good, which CA has signed it, and which CAs the member believes.
+    /// List each member's certificate expiry, issuing CA and trusted CAs.
     List,
-    /// Print the CA certificate with which clients verify every database server.
+    /// Print the CA certificate that clients use to verify every database server.
     DatabaseCa,
-    /// Replace the CA while everything runs, in two steps: a new one beside the old one, then the new one alone.
+    /// Rotate the CA without downtime in two steps: add the new CA, then remove the old one.
     ///
-    /// Each call does the step that is due, or says what it waits for; it can be interrupted and done again at any time. Afterwards
-    /// whoever has only the old CA, or a certificate of it, is out.
+    /// Each call performs the next step or reports what it is waiting for. You can interrupt and repeat it at any time.
+    /// Afterwards, clients and members that have only the old CA or a certificate issued by it cannot connect.
     Rotate(Rotation),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Rotation {
-    /// Directory that `regent certs` has made, with the CA's key.
+    /// Update this directory, which `regent certs` created. It must contain the CA's private key.
     #[arg(long, required_unless_present = "secret", conflicts_with = "secret")]
     pub(crate) dir: Option<PathBuf>,
-    /// In Kubernetes: kubectl get secret NAME-regent -o json | regentctl certs rotate --secret --yes | kubectl replace -f -
+    /// Read a Kubernetes Secret from stdin and print the updated one: kubectl get secret NAME-regent -o json | regentctl certs
+    /// rotate --secret --yes | kubectl replace -f -
     #[arg(long)]
     pub(crate) secret: bool,
-    /// A member that is away and shall not be waited for: it needs the new files before it starts.
+    /// Do not wait for this unreachable member. It needs the new files before it starts again.
     #[arg(long, value_name = "MEMBER")]
     pub(crate) without: Vec<String>,
-    /// Wait so long for the members, and do the next step too: 10m.
+    /// Wait up to this long for the members, such as 10m, then perform the next step too.
     #[arg(long, value_parser = duration)]
     pub(crate) wait: Option<Duration>,
-    /// Check only, and say what would be done.
+    /// Run the checks and show the plan without changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Do not ask.
+    /// Skip the confirmation prompt.
     #[arg(long, short)]
     pub(crate) yes: bool,
 }
@@ -310,19 +341,20 @@ pub(crate) struct Rotation {
 pub(crate) struct Restore {
     #[command(flatten)]
     pub(crate) to: RestoreTo,
-    /// Out of the backups of another database that had this name, or of a time that a restore has replaced; a refusal names them.
-    #[arg(long, value_name = "ID")]
+    /// Restore from this backup history: that of an earlier cluster with the same name, or one that a restore replaced. A refused
+    /// restore lists the IDs.
+    #[arg(long, value_name = "ID", visible_alias = "backup-history")]
     pub(crate) founding: Option<String>,
-    /// By whom: name or id; a healthy replica where nobody is named.
+    /// Restore on this member (name or ID). By default Regent selects a healthy replica.
     #[arg(long)]
     pub(crate) member: Option<String>,
-    /// Only say what would be restored, and how long it takes.
+    /// Show what would be restored and how long it would take, without restoring.
     #[arg(long, conflicts_with_all = ["done", "undo"])]
     pub(crate) dry_run: bool,
-    /// Do not ask.
+    /// Skip the confirmation prompt.
     #[arg(long, short)]
     pub(crate) yes: bool,
-    /// Do not wait for the end.
+    /// Return without waiting for completion.
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
@@ -330,54 +362,55 @@ pub(crate) struct Restore {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct RestoreTo {
-    /// Everything that was archived.
+    /// Restore to the end of the WAL or binlog archive.
     #[arg(long)]
     pub(crate) latest: bool,
-    /// Exactly what was committed up to this instant, for example 2026-11-21T10:00:00Z or "2026-11-21 11:00:00+01".
+    /// Restore exactly the transactions committed up to this time, such as 2026-11-21T10:00:00Z or "2026-11-21 11:00:00+01".
     #[arg(long, value_name = "TIME")]
     pub(crate) at: Option<String>,
-    /// Everything before this transaction: a GTID; with PostgreSQL a transaction's id or an LSN.
+    /// Restore everything before this transaction: a GTID, or a PostgreSQL transaction ID or LSN.
     #[arg(long, value_name = "TRANSACTION")]
     pub(crate) before: Option<String>,
-    /// How far the restore is that is under way, or how the last one has ended.
+    /// Show the progress of the current restore or the result of the last one.
     #[arg(long)]
     pub(crate) status: bool,
-    /// Everything is as it should be: remove what was kept of the time before the restore.
+    /// Confirm the restore and delete the pre-restore data. After this, --undo is no longer possible.
     #[arg(long)]
     pub(crate) done: bool,
-    /// Take a restore back: the data of before replace what was restored. One that is under way is given up.
+    /// Roll back to the pre-restore data, or cancel a restore in progress.
     #[arg(long)]
     pub(crate) undo: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Upgrade {
-    /// Only on a copy, while everything goes on.
+    /// Test the upgrade on a copy while the cluster keeps serving.
     #[arg(long)]
     pub(crate) rehearse: bool,
-    /// By whom: name or id; a healthy replica where nobody is named. It must have rehearsed it, and becomes primary.
+    /// Upgrade on this member (name or ID), which must have rehearsed the upgrade and becomes primary. By default Regent selects
+    /// a healthy replica.
     #[arg(long)]
     pub(crate) member: Option<String>,
-    /// Check only, and say what would be done.
+    /// Run the checks and show the plan without changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Do not ask.
+    /// Skip the confirmation prompt.
     #[arg(long, short)]
     pub(crate) yes: bool,
-    /// Do not wait for the end.
+    /// Return without waiting for completion.
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// All backups, and to which instants the database can be brought.
+    /// List all backups and the time ranges available for point-in-time recovery.
     List,
-    /// How old the newest restorable instant is, and what is wrong; fails with exit code 1 if something is: for scripts.
+    /// Show the age of the latest recovery point and any problems. Exit with code 1 if there is a problem.
     Status,
-    /// Make one now, on a replica.
+    /// Take a base backup on a replica now.
     Now {
-        /// By whom: name or id.
+        /// Take the backup on this member (name or ID).
         #[arg(long)]
         member: Option<String>,
     },
@@ -385,14 +418,17 @@ pub(crate) enum BackupCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Print them.
+    /// Print the cluster settings.
     Show,
-    /// Change some: durability=strict failover.max_lag=1000; null restores a default.
+    /// Change cluster settings. The value null restores a default.
+    #[command(after_help = "Examples:
+  regentctl config set durability=strict failover.max_lag=1000
+  regentctl config set failover.max_lag=null")]
     Set {
-        /// name=value, as many as you like: they are changed together.
+        /// Apply these name=value pairs together.
         #[arg(required = true)]
         assignments: Vec<String>,
-        /// Check only, and say what would change.
+        /// Validate and show the changes without applying them.
         #[arg(long)]
         dry_run: bool,
     },
@@ -400,9 +436,9 @@ pub(crate) enum ConfigCommand {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Output {
-    /// For people.
+    /// Print human-readable text.
     Table,
-    /// For programs.
+    /// Print JSON.
     Json,
 }
 
@@ -414,7 +450,35 @@ fn duration(text: &str) -> Result<Duration, String> {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory as _;
+
     use super::*;
+
+    /// Collects the `regentctl` command lines in the help of a command and its subcommands, including those in pipelines.
+    fn examples(command: &mut clap::Command) -> Vec<String> {
+        let help = command.render_long_help().to_string();
+        let lines = help.lines().flat_map(|line| line.split(" | ")).map(str::trim);
+        let mut found: Vec<String> = lines.filter(|line| line.starts_with("regentctl ")).map(str::to_owned).collect();
+        found.extend(command.get_subcommands_mut().flat_map(examples));
+        found
+    }
+
+    #[test]
+    fn every_example_in_the_help_parses() {
+        let found = examples(&mut Args::command());
+        assert!(found.len() > 10, "{found:?}");
+        for example in found {
+            let parsed = Args::try_parse_from(shlex::split(&example).unwrap());
+            assert!(parsed.is_ok(), "{example}: {parsed:?}");
+        }
+    }
+
+    #[test]
+    fn keep_accepts_days() {
+        let args = Args::try_parse_from("regentctl passwords change app --file new --keep 7d".split(' ')).unwrap();
+        let Command::Passwords { command: PasswordsCommand::Change(change) } = args.command else { panic!("wrong command") };
+        assert_eq!(change.keep.unwrap().as_secs(), 7 * 24 * 3600);
+    }
 
     #[test]
     fn what_has_no_dry_run_is_not_done_in_its_place() {

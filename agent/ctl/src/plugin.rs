@@ -1,10 +1,7 @@
-//! `kubectl regent`: the same commands under another name, for a cluster in Kubernetes. `kubectl` itself finds the way, so that every kind of
-//! login works that works there, and this program knows nothing of kubeconfigs.
+//! The `kubectl regent` plugin: the commands of `regentctl` for a cluster in Kubernetes.
 //!
-//! ```text
-//!   kubectl regent switchover -n prod shop --to shop-1
-//!                  └ as ever  └ where   └ which database, before all other words
-//! ```
+//! It connects through `kubectl`, so it supports every authentication method that `kubectl` does and never reads a kubeconfig.
+//! The first positional argument names the database: `kubectl regent switchover -n prod shop --to shop-1`.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -19,9 +16,9 @@ const NAME: &str = "kubectl-regent";
 const DATABASE: &str = "database";
 /// Where it is: options that `kubectl` gets as they are.
 const PLACE: [(&str, Option<char>, &str, &str); 3] = [
-    ("namespace", Some('n'), "NAMESPACE", "Namespace of the database; as kubectl has it if nothing is said"),
-    ("context", None, "CONTEXT", "Context of the kubeconfig"),
-    ("kubeconfig", None, "FILE", "The kubeconfig"),
+    ("namespace", Some('n'), "NAMESPACE", "Use this namespace instead of kubectl's current one"),
+    ("context", None, "CONTEXT", "Use this kubeconfig context"),
+    ("kubeconfig", None, "FILE", "Use this kubeconfig file"),
 ];
 /// How plain machines are reached: nothing of it is needed here.
 const ELSEWHERE: [&str; 7] = ["address", "config", "token_file", "ca", "cert", "key", "server_name"];
@@ -53,7 +50,7 @@ fn command() -> Command {
         command = command.mut_arg(id, |arg| arg.hide(true).hide_env(true));
     }
     for (id, short, value, help) in PLACE {
-        let arg = Arg::new(id).long(id).short(short).value_name(value).help(help).global(true);
+        let arg = Arg::new(id).long(id).short(short).value_name(value).help(help).help_heading("Connection").global(true);
         command = command.arg(arg);
     }
     with_database(command)
@@ -77,7 +74,7 @@ fn with_database(command: Command) -> Command {
     if command.get_name() == "watch" {
         command = command.mut_arg("interval", |arg| arg.short(None::<char>));
     }
-    let help = "Name of the database; not needed where the namespace has only one";
+    let help = "Select the database. Optional if the namespace has only one and no other positional argument follows";
     command.arg(Arg::new(DATABASE).value_name("DATABASE").index(1).required(needed).help(help))
 }
 

@@ -1,11 +1,8 @@
-//! `regent archive`: stores the log beside the primary, and makes a backup when it is time, beside the agent and not in it. Whatever
-//! becomes of this process, the lease, the agent and the database know nothing of it.
+//! `regent archive`: archives the primary's WAL or binlog and takes scheduled base backups.
 //!
-//! ```text
-//!   agent ── who serves, since when, what does it hold? ──► this process ── new bytes of the log, each 5 s ──► store
-//!     ▲                                                      │ at its hour, on a replica: `regent backup`
-//!     └──────────── backup.json: how the backups are ◄───────┘
-//! ```
+//! It is a separate process, so its failure cannot affect the lease, the agent or the database. It asks the agent which member is
+//! primary, since when, and at what position. On the primary it uploads new WAL or binlog data every `interval_s`. On a replica
+//! it runs `regent backup` on schedule. It reports the backup status to the agent in `backup.json`.
 
 mod backup_schedule;
 mod base_backups;
@@ -53,15 +50,15 @@ const ASKS: Duration = Duration::from_secs(10);
 /// An older agent does not tell when it has asked its server, but it has within this.
 const ASKED: SignedDuration = SignedDuration::from_secs(3);
 
-// What `regent archive` is told.
+// Arguments of `regent archive`.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     source: Source,
-    /// How log lines look. What is logged is said by RUST_LOG.
+    /// Set the log format. RUST_LOG sets the log level.
     #[arg(long, value_enum, default_value_t = LogFormat::Text, env = "REGENT_LOG_FORMAT")]
     log_format: LogFormat,
-    /// Ends with the process that has started it.
+    /// Exit when the parent process exits.
     #[arg(long, hide = true)]
     beside: bool,
 }

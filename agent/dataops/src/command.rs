@@ -1,4 +1,4 @@
-//! What the backup, restore and upgrade commands share.
+//! Arguments and helpers shared by the backup, restore and upgrade commands.
 
 use std::path::PathBuf;
 
@@ -10,13 +10,13 @@ use regent_node::logs::LogFormat;
 
 #[derive(clap::Args)]
 pub(crate) struct StoreArgs {
-    /// Where the backups are, if not where the settings say: s3://…, gs://…, az://…, file://…
+    /// Use this backup repository instead of the configured one: s3://…, gs://…, az://… or file://…
     #[arg(long = "store", value_name = "URL")]
     url: Option<String>,
-    /// Options of that store, `name = value` on each line.
+    /// Read the repository's options from this file, one `name = value` per line.
     #[arg(long = "store-options", value_name = "FILE", requires = "url")]
     options: Option<PathBuf>,
-    /// The key by which backups are encrypted.
+    /// Read the backup encryption key from this file.
     #[arg(long, value_name = "FILE", requires = "url")]
     key: Option<PathBuf>,
 }

@@ -1,11 +1,10 @@
-//! `regent restore`: founds a cluster upon a backup, and the log behind it up to any instant.
+//! `regent restore`: bootstraps a cluster from a base backup and the WAL or binlog archive, up to a recovery target.
 //!
-//! ```text
-//!   wish ─► catalogue: possible? (a second) ─► target: empty, room, version ─► base ─► log ─► replay on a private server
-//!        ─► its position shows that everything is there ─► present passwords, a clean stop ─► `regent run`, as on any first member
-//! ```
+//! The command first checks the target against the backup catalog, then the destination: empty, enough disk space, right version.
+//! It downloads the base backup and the archive and replays them on a temporary server. It verifies the position reached, sets
+//! the current passwords and stops the server cleanly. `regent run` then starts it like any bootstrap member.
 //!
-//! Until the last step the data directory counts as empty: whatever interrupts a restore, half a database never serves.
+//! The data directory counts as empty until the last step, so an interrupted restore never serves incomplete data.
 
 mod drill;
 mod history;
@@ -41,7 +40,7 @@ const EXAMPLES: &str = "Examples:
   regent restore --config new.yaml --from shop --store s3://backups/regent --latest --hold-events
   regent restore --config regent.yaml --drill";
 
-// What `regent restore` is told.
+// Arguments of `regent restore`.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -49,36 +48,37 @@ pub struct Args {
     pub(crate) source: Source,
     #[command(flatten)]
     pub(crate) wish: TargetArgs,
-    /// In a pod, before its agent starts: only where this member founds the cluster, and once.
+    /// Restore once, and only on the bootstrap member. Runs in a pod before its agent starts.
     #[arg(long, hide = true, requires = "kubernetes")]
     founds: bool,
-    /// Where this member has a database already: keep it beside the restored one, until `--done` or `--undo`. Regent must be stopped on
-    /// all members.
+    /// Replace this member's existing database, and keep the old data until --done or --undo. Regent must be stopped on all
+    /// members.
     #[arg(long)]
     in_place: bool,
-    /// Beside the data of a member that runs: what `regentctl restore` asks for.
+    /// Restore next to the data of a running member, on behalf of `regentctl restore`.
     #[arg(long, hide = true, conflicts_with_all = ["in_place", "founds"])]
     pub(crate) beside: bool,
-    /// Ends with the process that has started it.
+    /// Exit when this parent process exits.
     #[arg(long, hide = true, value_name = "PID")]
     pub(crate) bound_to: Option<u32>,
-    /// The identity of the database that it is to replace.
+    /// Replace the database that has this system identifier.
     #[arg(long, hide = true, requires = "beside")]
     system_id: Option<String>,
     /// Show what would be restored, and fail if the restore would be refused. With --only this restores a temporary copy.
     #[arg(long, conflicts_with_all = ["follow", "done", "undo", "forget", "drill"])]
     pub(crate) dry_run: bool,
-    /// MySQL, MariaDB: disable all scheduled events in the restored data, and print how to enable each.
+    /// Disable all scheduled events in the restored data, and print how to enable each (MySQL, MariaDB).
     #[arg(long, conflicts_with = "drill")]
     hold_events: bool,
-    /// PostgreSQL: restore the tablespace from OLDDIR into the empty NEWDIR instead of the data directory. May be repeated.
+    /// Restore the tablespace from OLDDIR into the empty NEWDIR instead of the data directory (PostgreSQL). May be repeated.
     #[arg(long, value_name = "OLDDIR=NEWDIR", conflicts_with = "drill")]
     tablespace_mapping: Vec<tablespace_mapping::Mapping>,
-    /// The cluster whose backups are taken, if it had another name.
+    /// Restore the backups of a cluster with this other name.
     #[arg(long, value_name = "CLUSTER")]
     from: Option<String>,
-    /// The backups of one founding, where a cluster of this name was founded more than once; a refusal names them.
-    #[arg(long, value_name = "ID")]
+    /// Restore from this backup history, if a cluster of this name was bootstrapped more than once. A refused restore lists the
+    /// IDs.
+    #[arg(long, value_name = "ID", visible_alias = "backup-history")]
     founding: Option<String>,
     #[command(flatten)]
     only: OnlyArgs,
@@ -89,31 +89,31 @@ pub struct Args {
 #[derive(Default, clap::Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct TargetArgs {
-    /// Everything that was archived.
+    /// Restore to the end of the WAL or binlog archive.
     #[arg(long)]
     latest: bool,
     /// Test the backups: restore everything into a temporary copy, read it, remove it, and record the outcome.
     #[arg(long, conflicts_with = "in_place")]
     drill: bool,
-    /// Exactly what was committed up to this instant, for example 2026-11-21T10:00:00Z or "2026-11-21 11:00:00+01".
+    /// Restore exactly the transactions committed up to this time, such as 2026-11-21T10:00:00Z or "2026-11-21 11:00:00+01".
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
-    /// Everything before this transaction: a GTID; with PostgreSQL a transaction's id or an LSN.
+    /// Restore everything before this transaction: a GTID, or a PostgreSQL transaction ID or LSN.
     #[arg(long, value_name = "TRANSACTION")]
     before: Option<String>,
-    /// After a restore in place, on each of the other members: keep its database aside, so that it copies the restored one.
+    /// Set this member's data aside so that it clones the restored database. Run on each other member after --in-place.
     #[arg(long)]
     follow: bool,
-    /// Everything is as it should be: remove what a restore in place has kept on this member.
+    /// Confirm an in-place restore and delete this member's pre-restore data. After this, --undo is no longer possible.
     #[arg(long)]
     done: bool,
-    /// Take a restore in place back: what was kept on this member replaces what was restored. Regent must be stopped on all members.
+    /// Roll back an in-place restore to this member's pre-restore data. Regent must be stopped on all members.
     #[arg(long)]
     undo: bool,
-    /// Removes what was restored beside the data of a member that runs.
+    /// Delete the copy that was restored next to a running member's data.
     #[arg(long, hide = true)]
     pub(crate) forget: bool,
-    /// Brings the data of a member that runs to the version of its pod's image.
+    /// Upgrade a running member's data to the major version of its pod's image.
     #[arg(long, hide = true, value_name = "STEP")]
     pub(crate) upgrade: Option<UpgradeStep>,
 }

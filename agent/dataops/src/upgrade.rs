@@ -1,13 +1,10 @@
-//! `regent upgrade`: PostgreSQL's data come to another major version.
+//! `regent upgrade`: PostgreSQL major version upgrades.
 //!
-//! ```text
-//!   --rehearse   this member's server, which serves on ─ copy ─┐
-//!                                                              ├─► old programs: leaves its history ─► new ones: pg_upgrade, start, look ─► times
-//!   all stopped  the data directory ─ copy ────────────────────┘                                         └─► in place; the old one is kept
-//! ```
+//! The upgrade always works on a copy. `--rehearse` copies the running server and reports timings. A real upgrade copies the
+//! stopped data directory, moves the result into place and keeps the original. In both, the old binaries first detach the copy
+//! from its history. The new binaries then run `pg_upgrade`, and the result is started and checked.
 //!
-//! What there was is never changed: the tool works on a copy. Whoever was not asked about the last writes keeps its data: the other members
-//! know which epoch the upgraded one has served last.
+//! The other members are given the last epoch that the upgraded member served, so one that may hold later writes keeps its data.
 
 mod incremental_copy;
 mod running;
@@ -31,15 +28,15 @@ use work::Work;
 use crate::postgres_binaries::Programs;
 use crate::restore::{RollbackData, see_all_stopped, see_stopped};
 
-// What `regent upgrade` is told.
+// Arguments of `regent upgrade`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// The settings file of this member.
+    /// Read this member's configuration file.
     #[arg(long, env = "REGENT_CONFIG")]
     config: PathBuf,
     #[command(flatten)]
     wish: Wish,
-    /// Only on a copy of this member's data, while everything goes on: says what cannot work, and how long it takes.
+    /// Test the upgrade on a copy while the cluster keeps serving. Report incompatibilities and the time needed.
     #[arg(long, requires = "to")]
     rehearse: bool,
 }
@@ -47,16 +44,18 @@ pub struct Args {
 #[derive(clap::Args)]
 #[group(required = true, multiple = false)]
 struct Wish {
-    /// Folder of the new version's programs, as /usr/lib/postgresql/18/bin. Regent must be stopped on all members.
+    /// Upgrade with the binaries in this directory, such as /usr/lib/postgresql/18/bin. Except with --rehearse, Regent must be
+    /// stopped on all members.
     #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
-    /// Afterwards on each of the other members, with the number that was printed: its data are kept aside, and it copies the new ones.
+    /// Set this member's data aside so that it clones the upgraded database. Run on each other member, with the epoch that --to
+    /// printed.
     #[arg(long, value_name = "EPOCH")]
     follow: Option<u64>,
-    /// Everything is as it should be: remove what was kept on this member.
+    /// Confirm the upgrade and delete this member's pre-upgrade data. After this, --undo is no longer possible.
     #[arg(long)]
     done: bool,
-    /// Take it back: what was kept on this member comes back. Regent must be stopped on all members.
+    /// Roll back to this member's pre-upgrade data. Regent must be stopped on all members.
     #[arg(long)]
     undo: bool,
 }

@@ -1,5 +1,8 @@
-//! The settings file of one member. What cannot work is refused before anything is started, with one message that names the
-//! thing and the remedy.
+//! A member's configuration file. An invalid file is rejected before anything starts, with a message that names the key and the
+//! remedy.
+//!
+//! `chaos/reference/generate.py` copies the keys' doc comments into `docs/reference/configuration.md`. Links in them are relative
+//! to that page. Each comment ends with `Default: …` or `Required…`.
 
 mod backup;
 mod check;
@@ -25,98 +28,117 @@ use regent_core::settings::FirstSettings;
 use regent_core::state::Tags;
 use serde::Deserialize;
 
-/// One member's settings file.
+/// A member's configuration file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Name of the cluster.
+    /// Cluster name, which the certificates carry. At most 100 letters, digits, `-`, `_` and `.`. Required.
     pub cluster: String,
-    /// `mysql`, `mariadb` or `postgres`.
+    /// `mysql`, `mariadb` or `postgres`. Required.
     pub engine: EngineKind,
-    /// This member.
+    /// This member's identity. Addresses given here override its entry in `members`. A changed address takes effect on all
+    /// members when this agent restarts. Required.
     pub member: Me,
-    /// The agent's own directory: Raft log, identity, record.
+    /// The agent's state directory. It holds `raft/` (Raft log and identity) and `record.json` (the member's durable promises).
+    /// Never restore it from a backup. Required.
     pub directory: PathBuf,
-    /// Where the agent and `regent archive` leave word for each other, if they are two users; else in `directory`.
+    /// Directory through which the agent and `regent archive` communicate if they run as
+    /// [different users](../security/systemd.md). Default: `directory`.
     #[serde(default)]
     pub exchange: Option<PathBuf>,
-    /// Where it listens.
+    /// The agent's listening address and ports. Required.
     pub listen: Listen,
-    /// The first members, the same text on each; this member alone founds a cluster of one voter.
+    /// The bootstrap members, including this one. Use the same list on each. They bootstrap the cluster once all are reachable. A
+    /// list of only this member creates a cluster with one voter. IDs, names and addresses must be unique. Required without
+    /// `join`.
     #[serde(default)]
     pub members: Vec<PeerConfig>,
-    /// `host:port` of agents that take this member in when its directory is empty. Names are resolved at each attempt; one
-    /// that stands for several agents is fine.
+    /// List of other agents' peer addresses (`host:port`). If `directory` is empty and a cluster exists, this member joins it as
+    /// a new member. Names are resolved at each attempt and may resolve to several agents. With both `members` and `join`, a
+    /// bootstrap member rejoins after losing its `directory`. Default: none.
     #[serde(default)]
     pub join: Vec<String>,
-    /// The database server; none for a witness.
+    /// The database server. Required except on a witness.
     #[serde(default)]
     pub database: Option<Database>,
-    /// The supervisor; none for a witness.
+    /// The supervisor, which starts and stops the database server. Required except on a witness.
     #[serde(default)]
     pub supervisor: Option<Supervisor>,
-    /// Certificates for the peers.
+    /// Certificates for connections between agents and for the API. Use one of three forms: `ca` with `cert` and `key`, `ca` with
+    /// `ca_key`, or `development`. The agent reloads certificate files when they change. Required.
     pub tls: TlsFiles,
-    /// Token for changing calls of the API.
+    /// File of bearer tokens that authorize changes through the API. One token per line, at least 16 characters each. The agent
+    /// reads it at each request. Default: none.
     #[serde(default)]
     pub token_file: Option<PathBuf>,
-    /// Refuses that token over plain HTTP from other machines.
+    /// Reject tokens sent over plain HTTP from other hosts. Otherwise the agent accepts them and logs one warning. Default:
+    /// `false`.
     #[serde(default)]
     pub token_needs_tls: bool,
-    /// Settings of the cluster, used by whoever creates it.
+    /// Initial [cluster settings](#cluster-settings). They are applied once, at bootstrap. Default: each setting's default.
     #[serde(default)]
     pub settings: FirstSettings,
-    /// What this member may become.
+    /// This member's tags, which replace those in `members` when the agent starts. `tags.nofailover` prevents promotion and even
+    /// a restart as primary, except by `regentctl failover --allow-data-loss --to`. `tags.nosync` keeps the member out of the
+    /// sync set. A higher `tags.priority` wins among equally advanced candidates. Default: `false`, `false`, `0`.
     #[serde(default)]
     pub(crate) tags: Tags,
-    /// Votes only.
+    /// This member only votes and has no database. Must match its entry in `members`. Default: `false`.
     #[serde(default)]
     pub witness: bool,
-    /// How long the router holds a new connection while the primary changes, ms.
+    /// How long the router holds a new connection while there is no writable primary. Default: `10000`.
     #[serde(default = "default_hold")]
     pub router_hold_ms: u64,
-    /// How long a former primary keeps no client session, ms.
+    /// The [drain period](../operate/switchover.md#drain-period), during which a former primary keeps no client sessions. Pods
+    /// use the chart's `agent.proxiesSyncSeconds` plus 3 s. Default: `4000`.
     #[serde(default = "default_drain")]
     pub drain_ms: u64,
-    /// Whether the router tells servers that take it from where a client comes, and lets no client say so (MariaDB).
+    /// MariaDB only. The router passes each [client's address](../connect/connection-strings.md) to the server and prevents
+    /// clients from supplying their own. Must be the same on all members, including witnesses. Default: `false`.
     #[serde(default)]
     pub tell_client_addresses: bool,
-    /// How long the member goes on after the supervisor was told to end, before it hands over, ms.
+    /// How long a primary keeps serving after its supervisor is asked to stop, before it switches over. Pods use 2200 with the
+    /// default `agent.proxiesSyncSeconds`, so that kube-proxy is idle again. Default: `0`.
     #[serde(default)]
     pub hand_over_delay_ms: u64,
-    /// What the service manager grants between its request to end and its SIGKILL, ms.
+    /// The service manager's time between SIGTERM and SIGKILL (`TimeoutStopSec`). A primary has 60% of it to switch over. The
+    /// server has 30% to shut down cleanly and is then killed. Pods use `terminationGracePeriodSeconds`. Default: `30000`.
     #[serde(default = "default_grace")]
     pub(crate) grace_ms: u64,
-    /// Share of one processor, in percent, that comparing its data with the primary's may take on this member; 0: never compared.
+    /// Percentage of one CPU that [consistency checks](../operate/consistency-checks.md) may use on this member's server, up
+    /// to 50. `0` disables them. Default: `2`.
     #[serde(default = "default_verify_percent")]
     pub verify_percent: f64,
-    /// Where backups go; none: there are none.
+    /// [Backups](../backup/backups.md) and WAL or binlog archiving. Must be the same on all members. Default: no backups.
     #[serde(default)]
     pub backup: Option<Backup>,
-    /// A server outside that the cluster receives from until it takes over; the same on all members.
+    /// The source that this cluster replicates from until cutover, for an [online migration](../migrate/online.md) or a
+    /// [standby cluster](../backup/standby-clusters.md). Must be the same on all members. Default: none.
     #[serde(default)]
     pub move_in: Option<MoveIn>,
-    /// What to do if nobody ever takes this member in; said beside who was asked.
+    /// The hint reported, along with the addresses tried, if no agent admits this member.
     #[serde(skip)]
     pub join_remedy: Option<String>,
 }
 
-/// Who this member is.
+/// This member's identity.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Me {
-    /// Needed where `members` names this member; else the leader assigns it, and the directory keeps it.
+    /// Unique number from 1, never reused. It is also the server ID, so MySQL and MariaDB allow at most 4294967295. Omit it with
+    /// `join` alone: the Raft leader assigns an ID, which is stored in `directory`. Required with `members`.
     #[serde(default)]
     pub id: Option<u64>,
-    /// Unique in the cluster, unless this member replaces a lost one of the same name.
+    /// Unique name. Must match the entry in `members`. A new member with the name of a lost member replaces that member.
+    /// Required.
     pub name: String,
-    /// `host:port` where other agents reach this one; needed where `members` does not say it.
+    /// `host:port` at which other agents reach this agent. Required without `members`.
     #[serde(default)]
     pub peer: Option<String>,
-    /// `host:port` of its API, likewise.
+    /// `host:port` of this agent's API. Required without `members`.
     #[serde(default)]
     pub api: Option<String>,
-    /// `host:port` of its database server, likewise; none for a witness.
+    /// `host:port` of this member's database server. A witness has none. Required without `members`.
     #[serde(default)]
     pub database: Option<String>,
 }
@@ -125,15 +147,15 @@ pub struct Me {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Listen {
-    /// An IP address.
+    /// IP address for all of the agent's ports. Required.
     pub host: std::net::IpAddr,
-    /// Raft and orders.
+    /// Port for other agents (mutual TLS). Required.
     pub peer: u16,
-    /// HTTP.
+    /// HTTP port for health checks, status, changes and `/metrics`. Required.
     pub api: u16,
-    /// Router to the primary.
+    /// Router port that forwards to the primary. Required.
     pub read_write: u16,
-    /// Router to replicas.
+    /// Router port that forwards to the replicas in turn, or to the primary if there is no replica. Default: none.
     #[serde(default)]
     pub read_only: Option<u16>,
 }
@@ -142,14 +164,21 @@ pub struct Listen {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PeerConfig {
+    /// That member's `member.id`. Required.
     pub id: u64,
+    /// That member's `member.name`. Required.
     pub name: String,
+    /// `host:port` at which other agents reach its agent. Required.
     pub peer: String,
+    /// `host:port` of its API. Required.
     pub api: String,
+    /// `host:port` at which replicas and routers reach its server. Required except for a witness.
     #[serde(default)]
     pub database: String,
+    /// The member only votes. Default: `false`.
     #[serde(default)]
     pub witness: bool,
+    /// The same keys as the top-level `tags`. Other members' tags are read only at bootstrap. Default: none.
     #[serde(default)]
     pub(crate) tags: Tags,
 }
@@ -160,23 +189,25 @@ pub struct PeerConfig {
 pub enum TlsFiles {
     /// Made by `regent certs`, or by the platform.
     Files {
-        /// The cluster's CA.
+        /// The cluster's CA certificate. Required without `development`.
         ca: PathBuf,
-        /// This member's certificate.
+        /// This member's certificate, as created by `regent certs`. Required with `key`.
         cert: PathBuf,
-        /// Its key.
+        /// This member's private key. Required with `cert`.
         key: PathBuf,
     },
     /// The agent issues its own certificate, in memory, for the id that it has.
     Authority {
-        /// The cluster's CA.
+        /// The cluster's CA certificate. Required without `development`.
         ca: PathBuf,
-        /// The CA's key.
+        /// The CA's private key. The agent uses it to issue its own certificate in memory, which suits members with an assigned
+        /// ID. Anyone who can read this key can impersonate any member. Default: none.
         ca_key: PathBuf,
     },
     /// Made here when missing; for development only.
     Development {
-        /// Directory of all members' certificates.
+        /// Directory in which the agent creates missing certificates. All members must share it. Not for production. Default:
+        /// none.
         development: PathBuf,
     },
 }

@@ -1,4 +1,4 @@
-//! Log lines: text for people or JSON for machines, on standard error; what is logged can be changed while running.
+//! Logging to standard error, as text or JSON. The log level can be changed at run time.
 
 use std::io::IsTerminal;
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 /// Changes what is logged, in the syntax of `RUST_LOG`.
 pub type LogControl = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, ValueEnum)]
 pub enum LogFormat {
-    /// For people.
+    /// Write human-readable text.
     Text,
-    /// One JSON object a line.
+    /// Write one JSON object per line.
     Json,
 }
 

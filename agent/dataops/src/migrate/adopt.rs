@@ -1,12 +1,10 @@
-//! `regent adopt`: a cluster founded upon the data of a server that Regent did not make.
+//! `regent adopt`: in-place migration of an existing server to a new cluster.
 //!
-//! ```text
-//!   the old server runs ── examine, questions only ──► all reasons at once; a dry run ends here
-//!      journal ─► stop it in order ─► its directory renamed into place ─► private start: Regent's accounts ─► clean stop
-//!      `regent run` starts the cluster: this member has data, is appointed, and the others copy
-//! ```
+//! The command first inspects the running server with read-only queries and reports all blockers. A dry run ends there. It then
+//! stops the server cleanly, renames its data directory into place, and creates Regent's accounts on a temporary server. When
+//! `regent run` starts the cluster, this member becomes primary and the others clone it.
 //!
-//! Each step is in the journal before it begins, and may be repeated. `--undo` leads back from every one.
+//! Each step is journaled before it starts and is idempotent. `--undo` rolls back from any step.
 
 mod data_dir;
 mod journal;
@@ -39,39 +37,40 @@ use report::Report;
 use crate::server_version;
 use crate::server_version::Gets;
 
-// What `regent adopt` is told.
+// Arguments of `regent adopt`.
 #[derive(Clone, clap::Args)]
 pub struct AdoptArgs {
     #[command(flatten)]
     source: Source,
-    /// Data directory of the old server; where it lies already, if `database.data_dir` is to stay that place.
+    /// Adopt this data directory. Omit it if the data is already in `database.data_dir`.
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
-    /// Say everything that stands in the way, what Regent takes over and what comes along; change nothing.
+    /// Report all blockers, what Regent will manage and what is migrated, without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Lead back to the old server, in the old place. Until another member has been primary.
+    /// Roll back to the original server and data directory. Possible until another member has been primary.
     #[arg(long, conflicts_with_all = ["dry_run", "from", "stop", "stop_unit"])]
     undo: bool,
-    /// The old server here is a replica of the one that is adopted: stop it and set its data aside; this member copies then.
+    /// Stop a replica of the adopted server on this host and set its data aside. This member then clones the primary.
     #[arg(long, conflicts_with_all = ["undo", "json"])]
     set_aside: bool,
-    /// With --undo of a cluster that has served: no other member was ever primary, and all are stopped.
+    /// Confirm that no other member was ever primary and that all are stopped. Needed for --undo once the cluster has served.
     #[arg(long, requires = "undo")]
     only_primary: bool,
-    /// Stop the old server, which belongs to this systemd unit, and disable the unit.
+    /// Stop the existing server through this systemd unit, and disable the unit.
     #[arg(long, value_name = "NAME")]
     stop_unit: Option<String>,
-    /// Stop the old server, which belongs to no unit, by a signal.
+    /// Stop the existing server with a signal. Use this if it has no systemd unit.
     #[arg(long, conflicts_with = "stop_unit")]
     stop: bool,
-    /// An account of the old database that may read everything; without it the server must go by the system's user.
+    /// Log in with this account, which must be able to read everything. By default the server must authenticate the operating
+    /// system user.
     #[arg(long, value_name = "NAME", requires = "password_file")]
     login: Option<String>,
-    /// Its password.
+    /// Read the password for --login from this file.
     #[arg(long, value_name = "FILE", requires = "login")]
     password_file: Option<PathBuf>,
-    /// Print what was found out as JSON.
+    /// Print the findings as JSON.
     #[arg(long)]
     json: bool,
 }

@@ -1,4 +1,4 @@
-//! `regent move-in`: asks the server outside everything, days before a cluster is founded as its replica. Changes nothing.
+//! `regent move-in`: read-only checks of the source server, which can run days before an online migration.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,15 +16,15 @@ use crate::server_version::Gets;
 /// Longer than the command takes.
 const LIVES: Duration = Duration::from_secs(24 * 3600);
 
-// What `regent move-in` is told.
+// Arguments of `regent move-in`.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     source: Source,
-    /// Nothing is ever changed by this command; the word is taken all the same.
+    /// Change nothing. The command is read-only even without this flag.
     #[arg(long)]
     dry_run: bool,
-    /// Print what was found out as JSON.
+    /// Print the findings as JSON.
     #[arg(long)]
     json: bool,
 }

@@ -1,10 +1,7 @@
-//! `regent restore --only shop.orders`: one database or table, beside what there is now.
+//! `regent restore --only shop.orders`: restores one database or table while the cluster keeps serving.
 //!
-//! ```text
-//!   backup + log ─► scratch, a private server ── copy, compare ──► file, or the primary that serves on this member ─► removed
-//! ```
-//!
-//! What can be refused is refused before the backup is brought back. The cluster serves on all the while.
+//! The command validates the request before it downloads anything. It restores the backup to a temporary server in the scratch
+//! directory, copies the data to a file or to the local primary, and compares the copy. It then deletes the temporary server.
 
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -31,13 +28,14 @@ const SYSTEM_DATABASES: [&str; 5] = ["information_schema", "mysql", "performance
 
 #[derive(Default, clap::Args)]
 pub(super) struct OnlyArgs {
-    /// Only this database, or this table of it (shop, shop.orders): into the cluster that runs, beside what is there. Run it on the primary.
+    /// Restore only this database or table (shop, shop.orders) into the running cluster, next to the current data. Run it on the
+    /// primary.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["in_place", "drill", "tablespace_mapping"])]
     only: Option<String>,
-    /// What the copy is called: a database, or with PostgreSQL the schema of a table. Its old name puts back what is gone.
+    /// Name the restored copy: a database, or for a PostgreSQL table a schema. Use the original name to restore a dropped object.
     #[arg(long = "as", value_name = "NAME", requires = "only")]
     name: Option<String>,
-    /// Write it as SQL into this file instead.
+    /// Write the restored data to this SQL file instead of the cluster.
     #[arg(long, value_name = "FILE", requires = "only")]
     into_file: Option<PathBuf>,
 }

@@ -1,11 +1,10 @@
-//! A copy of a data volume that a snapshot has given: tried out in a pod of its own, or the beginning of a new cluster.
+//! `regent volume`: verifies a volume snapshot in its own pod, or bootstraps a cluster from it.
 //!
-//! ```text
-//!   marks: of one instant? ─► private server: starts, holds all that the marks say ─┬─ read, promoted, written to: the snapshot is good
-//!                                                                                   └─ [ log up to a wish ] ─► present passwords ─► founded
-//! ```
+//! Both first check that the snapshot's markers are from one point in time, and that a temporary server starts and holds
+//! everything they record. Verification then reads, promotes and writes to that server. A bootstrap optionally replays the WAL or
+//! binlog archive to a recovery target, then sets the current passwords.
 //!
-//! A founding that is interrupted goes on: the volume is nobody's but this cluster's.
+//! An interrupted bootstrap resumes, because the volume belongs to this cluster alone.
 
 mod begun;
 mod renew;
@@ -55,35 +54,35 @@ const STARTS: usize = 8;
 /// A copy may hold what was committed so long after its last mark: [`snapshot_marks::judge`] allows for a busy disk.
 const MARKED: SignedDuration = SignedDuration::from_secs(15);
 
-// What `regent volume` is told.
+// Arguments of `regent volume`.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     source: Source,
-    /// The snapshot's identity.
+    /// Use the snapshot with this ID.
     id: String,
-    /// Before the agent starts: found this pod's cluster upon the volume, once. Else the copy is only tried out.
+    /// Bootstrap this pod's cluster from the volume, once, before the agent starts. By default the snapshot is only verified.
     #[arg(long, requires = "kubernetes")]
     founds: bool,
-    /// Before that: make this folder, which the other cluster's agent had on the volume, a new one.
+    /// Reset this directory, which the source cluster's agent left on the volume. Runs before --founds.
     #[arg(long, value_name = "FOLDER", requires = "data", conflicts_with = "founds")]
     renews: Option<PathBuf>,
-    /// Where the data directory lies then.
+    /// Use this data directory with --renews.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// The cluster in the store whose log goes on from the snapshot.
+    /// Replay the WAL or binlog archive of this cluster after the snapshot.
     #[arg(long, value_name = "CLUSTER", requires = "url")]
     from: Option<String>,
-    /// The history in the store, if not the snapshot's own.
-    #[arg(long, value_name = "ID", requires = "from")]
+    /// Use this backup history instead of the snapshot's own.
+    #[arg(long, value_name = "ID", requires = "from", visible_alias = "backup-history")]
     founding: Option<String>,
-    /// The snapshot, and everything that was archived behind it.
+    /// Restore the snapshot and replay to the end of the archive.
     #[arg(long)]
     latest: bool,
-    /// The snapshot, and what was committed behind it up to this instant.
+    /// Restore the snapshot and replay the transactions committed up to this time.
     #[arg(long, value_name = "TIME", conflicts_with = "latest")]
     at: Option<String>,
-    /// The snapshot, and everything before this transaction.
+    /// Restore the snapshot and replay everything before this transaction.
     #[arg(long, value_name = "TRANSACTION", conflicts_with_all = ["latest", "at"])]
     before: Option<String>,
     #[command(flatten)]

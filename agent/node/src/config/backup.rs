@@ -1,4 +1,4 @@
-//! Backups.
+//! The `backup` section of the configuration file.
 
 use std::path::PathBuf;
 
@@ -9,27 +9,36 @@ use serde::Deserialize;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Backup {
-    /// `s3://bucket/path`, `gs://…`, `az://…`, `file:///path`.
+    /// Backup repository: `s3://bucket/path`, `gs://bucket/path`, `az://container/path` or `file:///directory`. All members must
+    /// share the directory, for example over NFS. Required.
     pub store: String,
-    /// Keys and other options of the store, `name = value` on each line.
+    /// File of repository credentials and options, one `name = value` per line. May also be a directory with one file per option,
+    /// such as a mounted Secret. Default: the environment and the host's IAM role.
     #[serde(default)]
     pub options_file: Option<PathBuf>,
-    /// Key of `age` by which everything is encrypted before it leaves.
+    /// An [age](https://age-encryption.org) key that encrypts everything before upload. Backups contain the replication password,
+    /// so encrypt them or protect the repository like the database. Default: none.
     #[serde(default)]
     pub key_file: Option<PathBuf>,
-    /// How often the new end of the log is stored, s: the most that the loss of all members costs.
+    /// Seconds between WAL or binlog uploads, from 1 to 3600. This is the recovery point objective (RPO) if all members are lost
+    /// at once. Uploads start 10% early, so the RPO holds while each takes less than 10% of the interval. Default: `5`.
     #[serde(default = "default_interval")]
     pub interval_s: u64,
-    /// When a new base is made: "02:30 Europe/Berlin", or a line of cron; else some time of the night.
+    /// Base backup schedule: a time (`"02:30 Europe/Berlin"`) or a cron expression (`"30 2 * * 1-5"`). Times without a zone are
+    /// UTC. If the expression has both days of the month and weekdays, both must match. Default: between 00:00 and 05:00 UTC,
+    /// derived from the cluster name.
     #[serde(default)]
     pub at: Option<String>,
-    /// When a restore drill runs, written like `at`, or "off". By default an hour before a base backup, at most once a day.
+    /// [Restore drill](../backup/backups.md#restore-drills) schedule in the format of `at`, or `"off"`. Without it, a drill runs
+    /// 30 minutes after the first base backup, then an hour before a base backup. Default: at most daily.
     #[serde(default)]
     pub drill_at: Option<String>,
-    /// Where copies lie while they are made, if not beside the data: a folder on a volume with room for them.
+    /// Directory for temporary copies. Put it on another volume to save space on the data volume. The server's user must be able
+    /// to write to it. Default: next to the data directory.
     #[serde(default)]
     pub scratch: Option<PathBuf>,
-    /// How long backups are kept.
+    /// Retention. `keep.days` is the point-in-time recovery window, at least 1. Beyond it, Regent keeps the newest base backup of
+    /// each of `keep.weeks` weeks and `keep.months` months. Default: 7 days, 4 weeks, 12 months.
     #[serde(default)]
     pub keep: Keep,
 }

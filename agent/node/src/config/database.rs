@@ -1,4 +1,4 @@
-//! The database server, its accounts and its own settings.
+//! The `database` and `supervisor` sections of the configuration file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -18,7 +18,9 @@ use super::passwords::{read_given, read_secret};
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct SandboxExceptions {
+    /// List of additional directories that temporary servers may write to. Default: none.
     pub writable: Vec<PathBuf>,
+    /// Allow temporary servers to open network connections. Default: `false`.
     pub(crate) network: bool,
 }
 
@@ -26,53 +28,77 @@ pub(crate) struct SandboxExceptions {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Database {
+    /// Data directory as the server sees it, at least two levels below `/`. Regent creates `<dir>.new` and `<dir>.old` next to
+    /// it, so its parent must belong to this member alone. Required.
     pub data_dir: PathBuf,
+    /// Directory for sockets, PID files and short-lived secrets, preferably on tmpfs. Required.
     pub run_dir: PathBuf,
+    /// The server's port. Required.
     pub port: u16,
+    /// Exceptions to the sandbox of [temporary servers](../backup/backups.md), for example to reach encryption keys. Default:
+    /// none.
     #[serde(default)]
     pub(crate) sandbox: SandboxExceptions,
+    /// Port for the agent's reserved connections: MySQL's `admin_port` or MariaDB's `extra_port`. Must differ from `port`.
+    /// PostgreSQL does not use it. Required for MySQL and MariaDB.
     #[serde(default)]
     pub(crate) admin_port: u16,
-    /// Where the server listens; the agent's host if not given.
+    /// Address that the server listens on. With MySQL and PostgreSQL, Regent adds 127.0.0.1 for the agent. Default:
+    /// `listen.host`.
     #[serde(default)]
     pub listen: Option<String>,
+    /// Password of the agent's account, `regent`, on the first line. Further lines are
+    /// [former passwords](../security/rotation.md), tried if the first is rejected. Must be the same on all members. Required.
     pub admin_password_file: PathBuf,
+    /// Password of the `regent_m<id>` accounts. MySQL also uses it for `regent_clone` and allows at most 32 characters. Must be
+    /// the same on all members. Required.
     pub replication_password_file: PathBuf,
+    /// The application's account and database, created at bootstrap. Default: none.
     #[serde(default)]
     pub application: Option<ApplicationConfig>,
-    /// Of the superuser that people use; made when the first database is initialised.
+    /// Password of an administrator account created at bootstrap. PostgreSQL's `postgres` has all privileges. MySQL's and
+    /// MariaDB's `root` lacks those that bypass fencing (`read_only`, `offline_mode`, binlog and replication control, `SUPER`).
+    /// Default: no such account.
     #[serde(default)]
     pub root_password_file: Option<PathBuf>,
-    /// Where that superuser may come from (MySQL, MariaDB), beside the socket.
+    /// MySQL and MariaDB: host pattern from which `root` may connect, in addition to the socket. `%` allows any host. `localhost`
+    /// is [safer](../security/threat-model.md). Default: `%`.
     #[serde(default = "everywhere")]
     pub root_host: String,
-    /// A database that is made with the first one, where there is no application's account.
+    /// Database to create at bootstrap if `application` is not set. Default: none.
     #[serde(default)]
     pub name: Option<String>,
-    /// Locale and encoding (PostgreSQL), as `initdb` takes them.
+    /// PostgreSQL: locale and encoding options for `initdb`, such as `--locale=de_DE.UTF-8`. The locale must be installed. Other
+    /// options are rejected. Default: `--locale=C.UTF-8 --encoding=UTF8`.
     #[serde(default)]
     pub(crate) initdb_args: String,
-    /// Folder of scripts that are run when the first database is initialised; as the server sees it.
+    /// Directory of scripts to run once at [bootstrap](../start/bootstrap.md), as the server sees it. Default: none.
     #[serde(default)]
     pub(crate) init_scripts: Option<PathBuf>,
+    /// Size of the InnoDB buffer pool or PostgreSQL's shared buffers, in MiB. `innodb_buffer_pool_size` or `shared_buffers` in
+    /// `server_settings` overrides it. Default: `64`.
     #[serde(default = "default_cache")]
     pub cache_mb: u64,
-    /// Settings of the server itself; those that HA needs are refused.
+    /// [Database parameters](../operate/database-parameters.md) as `name: value`. Parameters that Regent manages for high
+    /// availability are rejected. Default: none.
     #[serde(default)]
     pub server_settings: BTreeMap<String, String>,
-    /// A file with more of them, the same on all members: `regent adopt` writes it. What stands above wins.
+    /// File of further database parameters (`name: "value"`), the same on all members. [`regent adopt`](../migrate/in-place.md)
+    /// writes it. `server_settings` overrides it. Default: none.
     #[serde(default)]
     pub server_settings_file: Option<PathBuf>,
-    /// People's own rules for clients, the same on all members (PostgreSQL): lines of `pg_hba.conf`, here or in a file.
+    /// PostgreSQL: `pg_hba.conf` lines for [client authentication](../security/authentication.md), read when the agent starts.
+    /// Must be the same on all members. Default: any client with a valid password may connect.
     #[serde(default)]
     pub client_rules: Option<String>,
-    /// Read again while everything runs.
+    /// A file to use instead of `client_rules`. The agent reloads it without a restart. Default: none.
     #[serde(default)]
     pub client_rules_file: Option<PathBuf>,
-    /// The names that these rules' systems know people by: lines of `pg_ident.conf`.
+    /// PostgreSQL: `pg_ident.conf` lines, read when the agent starts. Needs client rules. Must be the same on all members.
+    /// Default: none.
     #[serde(default)]
     pub client_maps: Option<String>,
-    /// The same in a file.
+    /// A file to use instead of `client_maps`. The agent reloads it without a restart. Default: none.
     #[serde(default)]
     pub client_maps_file: Option<PathBuf>,
 }
@@ -81,13 +107,17 @@ pub struct Database {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ApplicationConfig {
+    /// Account name. With MariaDB it must not start with `regent`. Required.
     pub user: String,
+    /// File with the account's password. Required.
     pub password_file: PathBuf,
+    /// Name of the application's database. Required.
     pub database: String,
-    /// An account that owns the database: the application reads and writes rows then, and changes no definitions.
+    /// A separate account that owns the database and runs DDL. The application then only reads and writes rows. Applies only when
+    /// the database is created. Default: none.
     #[serde(default)]
     pub owner: Option<OtherConfig>,
-    /// An account that only reads.
+    /// A read-only account. Applies only when the database is created. Default: none.
     #[serde(default)]
     pub reader: Option<OtherConfig>,
 }
@@ -96,8 +126,9 @@ pub struct ApplicationConfig {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OtherConfig {
+    /// Account name. Required.
     pub user: String,
-    /// Without one it gets its first password by `regentctl passwords change`.
+    /// File with the account's password. Without it, set the first password with `regentctl passwords change`. Default: none.
     #[serde(default)]
     pub password_file: Option<PathBuf>,
 }
@@ -106,14 +137,16 @@ pub struct OtherConfig {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Supervisor {
+    /// Unix socket between the agent and the supervisor, in a directory that [only root can change](../security/systemd.md).
+    /// Required.
     pub socket: PathBuf,
-    /// Program and arguments of the server; `regent run` only.
+    /// The server binary and its first arguments, as a list. Only `regent run` uses it. Required for `regent run`.
     #[serde(default)]
     pub command: Vec<String>,
-    /// The server's user; `regent run` only.
+    /// The server's user, as a name or `uid[:gid]`. Only `regent run` uses it. Default: the supervisor's user.
     #[serde(default)]
     pub user: Option<String>,
-    /// Root file system of the server; `regent run` only.
+    /// The server's root directory (chroot). Only `regent run` uses it. Default: none.
     #[serde(default)]
     pub root: Option<PathBuf>,
 }

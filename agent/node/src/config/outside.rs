@@ -1,4 +1,4 @@
-//! A server or another cluster outside, from which this one receives until it takes over.
+//! The `move_in` section of the configuration file: the server or cluster that this cluster replicates from until cutover.
 
 use std::path::PathBuf;
 
@@ -9,40 +9,44 @@ use super::PeerConfig;
 use super::check::has_port;
 use super::passwords::read_given;
 
-/// The server outside.
+/// The replication source.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MoveIn {
-    /// `host:port`, as all members reach it.
+    /// `host:port` at which all members reach the source server. It must not be a member's server. Required without `site`.
     #[serde(default)]
     pub from: String,
-    /// In place of that: another cluster of Regent's, which this one follows through all its failovers.
+    /// Another Regent cluster to use as the source instead of `from`. This cluster follows it across failovers. Default: none.
     #[serde(default)]
     pub site: Option<SiteConfig>,
-    /// A person's account on it that may do everything.
+    /// An account with all privileges on the source. Required.
     pub login: String,
-    /// Its password.
+    /// File with the password of `login`. Required.
     pub password_file: PathBuf,
-    /// Certificates (PEM) by which its own is verified; without them it is reached by TLS where it speaks that, unverified.
+    /// CA certificates (PEM) for verifying the source server. Without them, Regent uses unverified TLS if the source supports
+    /// TLS. Default: none.
     #[serde(default)]
     pub(crate) ca_file: Option<PathBuf>,
-    /// People end its writes themselves before the take-over: Regent looks whether they did, and neither closes nor opens it.
+    /// MySQL and MariaDB, with `from` only. You stop writes on the source yourself before cutover. Regent checks that you did,
+    /// and never blocks or re-enables writes there. Default: `false`.
     #[serde(default)]
     pub closed_by_hand: bool,
-    /// By logical replication (PostgreSQL): the cluster is founded as any other, and its primary subscribes.
+    /// PostgreSQL, with `from` only. Migrate by [logical replication](../migrate/logical-replication.md): the cluster bootstraps
+    /// normally and its primary subscribes to the source. Default: `false`.
     #[serde(default)]
     pub logical: bool,
 }
 
-/// The other site.
+/// The source cluster of a standby cluster.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SiteConfig {
-    /// `host:port` of its members' API.
+    /// List of the API addresses (`host:port`) of the source cluster's members. Required.
     pub api: Vec<String>,
-    /// A token that its agents take: by it that cluster is closed for writes.
+    /// File with an API token of the source cluster. Regent uses it to stop writes there. Required.
     pub token_file: PathBuf,
-    /// The CA of its agents (PEM): their API is reached by TLS then, and verified.
+    /// CA certificate (PEM) of the source cluster's agents. Regent then reaches their API over verified TLS. Required unless all
+    /// addresses are loopback.
     #[serde(default)]
     pub(crate) ca_file: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! Where what runs beside the agent finds the member's settings: in its file, or in the environment of its pod.
+//! The configuration source of commands that run next to the agent: a file, or the pod's environment.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -10,10 +10,10 @@ use crate::pod;
 // As the command line says it.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Source {
-    /// The settings file of this member; for a restore, of one of the first members.
+    /// Read this member's configuration file. For a restore, use that of a bootstrap member.
     #[arg(long, env = "REGENT_CONFIG", required_unless_present = "kubernetes")]
     config: Option<PathBuf>,
-    /// In a pod: the settings are what the injection webhook has put into the environment.
+    /// Read the configuration from the pod's environment, which the injection webhook sets.
     #[arg(long, conflicts_with = "config")]
     kubernetes: bool,
 }

@@ -1,4 +1,4 @@
-//! Copies this binary into a volume, for an init container: any user, nothing but the volume is written.
+//! `regent install`: copies this binary to a volume in an init container. It runs as any user and writes only to that volume.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -13,10 +13,10 @@ use crate::state::exchange;
 // Whose the agent's folder becomes.
 #[derive(Clone, Copy, clap::Args)]
 pub struct Handover {
-    /// The agent has a user of its own: it finds open what this one has made.
+    /// Make the directory accessible to an agent that runs as a separate user.
     #[arg(long, hide = true, requires = "make")]
     share: bool,
-    /// The agent had one, and has this user again.
+    /// Take the directory back after the agent ran as a separate user.
     #[arg(long, hide = true, requires = "make", conflicts_with = "share")]
     take: bool,
 }

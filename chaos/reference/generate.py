@@ -1,0 +1,120 @@
+"""Generates the command reference from `--help`, and the configuration key tables from doc comments."""
+
+import argparse
+import difflib
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import tree_sitter_rust
+from tree_sitter import Language, Node, Parser
+
+ROOT = Path(__file__).resolve().parents[2]
+SOURCES = ("agent/node/src/config.rs", "agent/node/src/config/*.rs", "agent/core/src/settings.rs")
+MARKERS = re.compile(r"(<!-- keys of (\w+):[^\n]*-->\n).*?(<!-- end of keys -->)", re.DOTALL)
+# One option in clap's short or long layout, with its description.
+OPTION = re.compile(r"^(?:  -\w, | {6})(--[\w-]+).*\n(?:\n* {8}.*\n)*", re.MULTILINE)
+
+
+class Key(NamedTuple):
+    """A configuration key. `kind` is its Rust type without `Option` or `Vec`."""
+
+    name: str
+    kind: str
+    is_list: bool
+    description: str
+    default: str
+
+
+def commands(binaries: Path, words: list[str], inherited: frozenset[str] = frozenset()) -> Iterator[str]:
+    """Yields a section for a command and each subcommand, without the options that a parent command lists."""
+    output = subprocess.check_output([binaries / words[0], *words[1:], "--help"], env={}, encoding="utf-8", timeout=60)
+    output = re.sub(r" +\n", "\n", output)
+    own = OPTION.sub(lambda option: "" if option[1] in inherited else option[0], output)
+    own = re.sub(r"^\w+:\n+(?=\S|\Z)", "", own, flags=re.MULTILINE)
+    own = re.sub(r"\n{3,}", "\n\n", own).strip()
+    yield f"{'#' * max(2, len(words))} {' '.join(words)}\n\n```text\n{own}\n```\n"
+    listed = output.partition("\nCommands:\n")[2].partition("\n\n")[0]
+    for name in re.findall(r"^  (\S+)", listed, re.MULTILINE):
+        if name != "help":
+            yield from commands(binaries, [*words, name], inherited.union(OPTION.findall(output)))
+
+
+def command_page(binaries: Path, name: str) -> str:
+    head = f"# {name} command reference\n\n<!-- Generated from --help by chaos/reference/generate.py. -->\n"
+    return "\n".join([head, "Global options are listed once, in the first section.\n", *commands(binaries, [name])])
+
+
+def text(node: Node | None) -> str:
+    return node.text.decode() if node and node.text else ""
+
+
+def preamble(node: Node) -> list[str]:
+    """Returns the comments and attributes above a node."""
+    above = node.prev_named_sibling
+    return [*preamble(above), text(above)] if above and above.type in ("line_comment", "attribute_item") else []
+
+
+def keys(node: Node, prefix: str) -> Iterator[Key]:
+    """Yields the fields of a struct, or of all variants of an enum."""
+    for child in node.named_children:
+        if child.type != "field_declaration":
+            yield from keys(child, prefix)
+        elif "#[serde(skip)]" not in (above := preamble(child)):
+            name, kind = prefix + text(child.child_by_field_name("name")), text(child.child_by_field_name("type"))
+            comment = " ".join(line[3:].strip() for line in above if line.startswith("///"))
+            parts = re.fullmatch(r"(.+) (?:Default: |(?=Required))(.+)\.", comment.replace("|", r"\|"))
+            if not parts:
+                sys.exit(f"the key {name} needs a doc comment that ends with 'Default: VALUE.' or 'Required.'")
+            yield Key(name, re.findall(r"\w+", kind)[-1], kind.startswith("Vec<"), parts[1], parts[2])
+
+
+def children(types: dict[str, Node], parent: Key) -> Iterator[Key]:
+    if parent.kind in types:
+        for key in keys(types[parent.kind], parent.name + ("[]." if parent.is_list else ".")):
+            yield key
+            yield from children(types, key)
+
+
+def table(rows: list[Key]) -> str:
+    lines = (f"| `{key.name}` | {key.default} | {key.description} |\n" for key in dict.fromkeys(rows))
+    return "\n| Key | Default | Description |\n| --- | --- | --- |\n" + "".join(lines) + "\n"
+
+
+def key_tables(root: str) -> str:
+    """Returns a table of the top-level keys, then one for each section."""
+    parser = Parser(Language(tree_sitter_rust.language()))
+    files = (path for pattern in SOURCES for path in sorted(ROOT.glob(pattern)))
+    items = (item for path in files for item in parser.parse(path.read_bytes()).root_node.named_children)
+    types = {text(item.child_by_field_name("name")): item for item in items if item.type in ("struct_item", "enum_item")}
+    top = list(keys(types[root], ""))
+    return table(top) + "".join(f"### `{key.name}`\n{table(rows)}" for key in top if (rows := list(children(types, key))))
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binaries", metavar="BINARY_DIR", type=Path, help="directory with regent and regentctl")
+    parser.add_argument("--check", action="store_true", help="print the difference and fail instead of writing")
+    args = parser.parse_args()
+    configuration = ROOT / "docs/reference/configuration.md"
+    pages = {configuration.with_stem(name): command_page(args.binaries.resolve(), name) for name in ("regent", "regentctl")}
+    pages[configuration], count = MARKERS.subn(lambda at: at[1] + key_tables(at[2]) + at[3], configuration.read_text("utf-8"))
+    if count != 2:
+        sys.exit(f"{configuration} needs a pair of markers for Config and one for Settings")
+    difference: list[str] = []
+    for path, page in pages.items():
+        if args.check:
+            old = path.read_text("utf-8") if path.exists() else ""
+            difference += difflib.unified_diff(old.splitlines(True), page.splitlines(True), str(path), "generated")
+        else:
+            path.write_text(page, "utf-8")
+    if difference:
+        print(f"{''.join(difference)}\nThe reference is out of date. Run chaos/reference/generate.py {args.binaries}")
+    return 1 if difference else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
