@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The units of agent/systemd on three machines with a systemd of their own, set up by the commands of docs/security/systemd.md: an old server is adopted
+# The units of agent/systemd on three machines with a systemd of their own, set up by the commands of the manual: an old server is adopted
 # out of its unit, with somebody whose password a directory has (LDAP); writes, a backup, an agent that is killed, a machine that is lost, a stop.
 #
 #   chaos/units.sh [--programs DIRECTORY]      `regent` and `regentctl` (target/debug)
@@ -7,48 +7,15 @@
 # Needs root, cgroup2 and Debian's packages (a root file system of 300 MB, built once). The machines are namespaces: all of them, their
 # network and their mounts end with this script, however it ends. Their journals are kept where something fails.
 set -euo pipefail
-here=$(cd "$(dirname "$0")" && pwd) repo=$(cd "$(dirname "$0")/.." && pwd)
 say() { printf '%s\n' "units: $*" >&2; }
-. "$here/verdict.sh"
+# shellcheck source-path=SCRIPTDIR source=manual/machines.sh
+. "$(dirname "$0")/manual/machines.sh"
 programs=${CARGO_TARGET_DIR:-$repo/target}/debug
 [ "${1:-}" != --programs ] || { programs=$(cd "$2" && pwd); shift 2; }
+[ $# = 0 ] || { sed -n '2,8s/^# \{0,1\}//p' "$0"; exit 2; }
+isolate "$programs"
 
-if [ "${1:-}" != --inside ]; then
-  [ $# = 0 ] || { sed -n '2,8s/^# \{0,1\}//p' "$0"; exit 2; }
-  [ "$(id -u)" = 0 ] || { say 'starting systemd needs root'; exit 1; }
-  for program in regent regentctl; do
-    [ -x "$programs/$program" ] || { say "no $program in $programs: build it, or name another directory by --programs"; exit 1; }
-  done
-  for program in ip curl; do command -v $program >/dev/null || "$here/install.sh" iproute2 curl; done
-  cgroups=$(findmnt -n -t cgroup2 -o TARGET | sed -n 1p)
-  [ -n "$cgroups" ] || { say 'no cgroup2 is mounted here: systemd needs it'; exit 1; }
-  . "$here/rootfs/debian.sh"
-  packages=systemd,postgresql-17,postgresql-client-17,slapd,procps,grep,bash,coreutils,dash,util-linux,libc-bin,sed,libpam-modules
-  root=$(debian_root units trixie "$packages" "$(cache_dir)/units-$(recipe <(printf '%s\n' "$packages"))")
-  say() { printf '%s\n' "units: $*" >&2; }
-  work=$(mktemp -d "${TMPDIR:-/tmp}/regent-units.XXXXXX")
-  group=$cgroups/$(basename "$work")
-  tidy() {
-    # The last processes take a moment to go.
-    for _ in $(seq 50); do
-      find "$group" -depth -type d -exec rmdir {} \; 2>/dev/null || true
-      [ -d "$group" ] || break
-      sleep 0.1
-    done
-    if [ -e "$work/failed" ]; then say "the machines' files and journals are in $work"; else rm -rf --one-file-system "$work"; fi
-  }
-  trap tidy EXIT
-  mkdir "$group"
-  unshare --mount --pid --fork --kill-child --mount-proc --net --uts "$0" --programs "$programs" --inside "$root" "$work" "$group" ||
-    { status=$?; touch "$work/failed"; exit "$status"; }
-  exit
-fi
-
-root=$2 work=$3 group=$4
 began=$SECONDS
-address() { printf '10.0.0.%s' "$1"; }
-# `on 1 COMMAND…` runs it on the first machine.
-on() { local machine=$1; shift; nsenter --target "$(cat "$work/m$machine/pid")" --all --root --wd -- env PATH=/usr/sbin:/usr/bin "$@"; }
 step() { say "$(printf '%3d s  %s' $((SECONDS - began)) "$*")"; }
 look() {
   for machine in 1 2 3; do
@@ -64,51 +31,12 @@ primary() { local machine; for machine in "$@"; do if answers "$machine" primary
 has_primary() { found=$(primary "$@"); }
 has_backup() { curl -s -m 2 "http://$(address "$1"):8008/backups" | grep '"bases":\[{' >/dev/null; }
 
-# A machine: its disk above the root file system, its cable, and systemd as its first process.
-boot() {
-  local machine=$1 home=$work/m$1
-  mkdir -p "$home/disk" "$home/work" "$home/root" "$group/m$machine"
-  mountpoint -q "$home/root" || mount -t overlay -o "lowerdir=$root,upperdir=$home/disk,workdir=$home/work" overlay "$home/root"
-  # One store of backups for all.
-  mkdir -p "$home/root/var/backups/regent"
-  mountpoint -q "$home/root/var/backups/regent" || mount --bind "$work/store" "$home/root/var/backups/regent"
-  # Without a number of its own it would be a first boot, which enables whatever is installed.
-  [ -s "$home/root/etc/machine-id" ] || head -c 16 /dev/urandom | od -An -tx1 | tr -d ' \n' >"$home/root/etc/machine-id"
-  cat >"$home/boot" <<'BOOT'
-echo $$ >"$2/cgroup.procs"
-exec unshare --mount --pid --fork --kill-child --net --uts --ipc --cgroup sh -ec '
-  cd "$1"
-  mount --make-rprivate /
-  mount --rbind . . && cd "$1"
-  mount -t proc proc proc; mount -t sysfs -o ro sysfs sys; mount -t cgroup2 cgroup2 sys/fs/cgroup
-  mount -t tmpfs -o mode=755 tmpfs dev; mount -t tmpfs -o mode=755 tmpfs run; mount -t tmpfs tmpfs tmp
-  for device in null:3 zero:5 full:7 random:8 urandom:9; do mknod -m 666 dev/${device%:*} c 1 ${device#*:}; done
-  ln -s /proc/self/fd dev/fd; mkdir dev/shm dev/pts; mount -t tmpfs tmpfs dev/shm
-  mount -t devpts -o newinstance,ptmxmode=0666 devpts dev/pts; ln -s pts/ptmx dev/ptmx; mknod -m 666 dev/tty c 5 0
-  mkdir run/old; pivot_root . run/old; cd /; umount -l run/old
-  echo "m$2" >/proc/sys/kernel/hostname
-  exec env -i container=regent PATH=/usr/sbin:/usr/bin /usr/lib/systemd/systemd --unit=multi-user.target
-' boot "$1" "$3"
-BOOT
-  sh "$home/boot" "$home/root" "$group/m$machine" "$machine" >"$home/console" 2>&1 </dev/null &
-  local outer=$! pid
-  for _ in $(seq 100); do
-    pid=$(pgrep -P "$outer" | sed -n 1p) || true
-    [ -z "$pid" ] || [ "$(cat "/proc/$pid/comm" 2>/dev/null)" != systemd ] || break
-    sleep 0.1
-  done
-  echo "$pid" >"$home/pid"
-  ip link add "v$machine" type veth peer name eth0 netns "$pid"
-  ip link set "v$machine" master wire up
-  nsenter --target "$pid" --net sh -c "ip link set lo up; ip address add $(address "$machine")/24 dev eth0; ip link set eth0 up"
-  until_true 60 "systemd on m$machine" on "$machine" systemctl is-active --quiet sysinit.target
-}
-
 # Certificates and settings, as the pages say.
 settle() {
-  local machine=$1 etc=$work/m$1/root/etc/regent from=$work/m$1/root/root/regent
-  mkdir -p "$etc/tls" "$from/agent"
-  cp -r "$repo/agent/systemd" "$from/agent/"
+  local machine=$1 etc=$work/m$1/root/etc/regent
+  mkdir -p "$etc/tls"
+  cp "$repo/agent/systemd/"*.service "$work/m$machine/root/etc/systemd/system/"
+  cp "$repo/agent/systemd/regent.sysusers" "$work/m$machine/root/usr/lib/sysusers.d/regent.conf"
   install -m 755 "$programs/regent" "$programs/regentctl" "$work/m$machine/root/usr/bin/"
   cp "$work/secrets/"{admin,replication,app,token} "$etc/"
   cp "$work/tls/"{ca.pem,m"$machine".pem,m"$machine".key} "$etc/tls/"
@@ -130,21 +58,17 @@ settle() {
   } >"$etc/regent.yaml"
 }
 
-# The commands of docs/security/systemd.md.
+# paste_block MACHINE PAGE HEADING: runs the first block of commands under that heading of the manual.
+paste_block() {
+  local commands
+  commands=$(awk -v title="$3" '/^#/ && index($0, title) { on = 1 } on && /^```$/ { exit } code { print } on && /^```sh$/ { code = 1 }' "$repo/docs/$2")
+  [ -n "$commands" ] || fail "docs/$2 has no commands under \"$3\""
+  on "$1" timeout 60 bash -ec "$commands" >&2 || fail "a command of docs/$2, on m$1"
+}
 set_up() {
-  local machine=$1
-  # The editor's part is done here: nobody types.
-  local units=$work/m$1/root/etc/systemd/system commands title
-  mkdir -p "$units/regent-supervisor.service.d" "$units/regent-archive.service.d"
-  printf '[Service]\nEnvironment=SERVER_USER=postgres SERVER=/usr/lib/postgresql/17/bin/postgres\n' >"$units/regent-supervisor.service.d/override.conf"
-  printf '[Service]\nUser=postgres\n' >"$units/regent-archive.service.d/override.conf"
-  for title in 'Set up' 'With backups'; do
-    commands=$(awk -v title="## $title" '$0 == title { on = 1 } on && /^```$/ { exit } code { print } on && /^```sh$/ { code = 1 }' "$repo/docs/security/systemd.md" | sed '/systemctl edit/d')
-    [ -n "$commands" ] || fail "docs/security/systemd.md has no commands under \"$title\""
-    # What the page says of further files that the settings name.
-    [ "$title" = 'Set up' ] || on "$machine" chgrp regent-archive /etc/regent/server-settings.yaml
-    on "$machine" timeout 60 sh -ec "cd /root/regent; $commands" >&2 || fail "a command of docs/security/systemd.md, on m$machine"
-  done
+  paste_block "$1" start/linux.md 'Set up the services'
+  paste_block "$1" start/linux.md 'Start the cluster'
+  paste_block "$1" backup/backups.md 'Start the archiver'
 }
 
 # An ordinary server, whose unit starts it again whatever ends it.
@@ -188,16 +112,11 @@ old_sql() { on 1 setpriv --reuid postgres --regid postgres --clear-groups psql -
 
 sql() { on "$1" env PGPASSWORD="$(cat "$work/secrets/app")" PGCONNECT_TIMEOUT=10 psql -h "$(address "$1")" -p 6001 -U app -d app -Atqc "$2"; }
 
-ip link add wire type bridge && ip link set wire up && ip address add 10.0.0.254/24 dev wire && ip link set lo up
-mkdir -p "$work/secrets" "$work/store" && chmod 1777 "$work/store"
+mkdir -p "$work/secrets"
 for secret in admin replication app token carol; do head -c 24 /dev/urandom | base64 | tr -d '+/=' >"$work/secrets/$secret"; done
-"$programs/regent" certs --dir "$work/tls" --cluster units $(for machine in 1 2 3; do printf -- '--member %s=%s ' $machine "$(address $machine)"; done) >&2
+"$programs/regent" certs --dir "$work/tls" --cluster units --member "1=$(address 1)" --member "2=$(address 2)" --member "3=$(address 3)" >&2
 
-for machine in 1 2 3; do
-  boot $machine
-  etc=$work/m$machine/root/etc
-  grep -q '^postgres:' "$etc/passwd" || { echo 'postgres:x:105:105::/var/lib/postgresql:/bin/sh' >>"$etc/passwd"; echo 'postgres:x:105:' >>"$etc/group"; }
-done
+for machine in 1 2 3; do boot $machine; done
 step 'three machines run'
 for machine in 1 2 3; do settle $machine; done
 
@@ -205,7 +124,7 @@ old_server
 directory
 until_true 30 "carol's login by LDAP" carol_gets_in 1 127.0.0.1 5432
 adopt() { on 1 regent adopt --config /etc/regent/regent.yaml --from /srv/old/data "$@"; }
-! adopt --stop >"$work/said" 2>&1 && grep -q -- '--stop-unit old.service' "$work/said" || fail "a server was to be stopped that its unit starts again: $(cat "$work/said")"
+{ ! adopt --stop >"$work/said" 2>&1 && grep -q -- '--stop-unit old.service' "$work/said"; } || fail "a server was to be stopped that its unit starts again: $(cat "$work/said")"
 old_sql 'SELECT 1' >/dev/null || fail 'the old server does not run any more, and was not adopted'
 adopt --stop-unit old.service >&2 || fail 'the old server was not adopted'
 [ "$(on 1 systemctl is-enabled old.service) $(on 1 systemctl is-active old.service)" = 'disabled inactive' ] || fail 'the unit of the old server counts still'
@@ -231,14 +150,14 @@ step 'a replica has made a backup, as the server'"'"'s user'
 server=$(on "$first" systemctl show -p MainPID --value regent-supervisor)
 on "$first" systemctl kill -s KILL regent-agent
 sleep 5
-answers "$first" primary && [ "$(on "$first" systemctl show -p MainPID --value regent-supervisor)" = "$server" ] || fail 'the primary did not outlive its agent'
+{ answers "$first" primary && [ "$(on "$first" systemctl show -p MainPID --value regent-supervisor)" = "$server" ]; } || fail 'the primary did not outlive its agent'
 sql "$first" "INSERT INTO words VALUES ('two')" || fail 'a write after the agent was killed'
 step 'its agent was killed, and the server served on'
 
 kill -KILL "$(cat "$work/m$first/pid")"
 rm "$work/m$first/pid"
-left=$(printf '%s\n' 1 2 3 | grep -v "$first")
-until_true 60 'another primary' has_primary $left
+mapfile -t left < <(printf '%s\n' 1 2 3 | grep -v "$first")
+until_true 60 'another primary' has_primary "${left[@]}"
 second=$found
 [ "$(sql "$second" 'SELECT count(*) FROM words')" = 2 ] || fail 'rows are missing after the failover'
 sql "$second" "INSERT INTO words VALUES ('three')" || fail 'a write after the failover'
@@ -254,8 +173,8 @@ on "$second" systemctl stop regent-archive regent-agent
 on "$second" systemctl stop regent-supervisor
 [ -z "$(on "$second" pgrep postgres || true)" ] || fail 'servers outlived their supervisor'
 on "$second" systemctl is-failed 'regent-*' >/dev/null && fail 'a stopped unit counts as failed'
-left=$(printf '%s\n' 1 2 3 | grep -v "$second")
-until_true 30 'another primary after the stop' has_primary $left
+mapfile -t left < <(printf '%s\n' 1 2 3 | grep -v "$second")
+until_true 30 'another primary after the stop' has_primary "${left[@]}"
 third=$found
 [ "$(sql "$third" 'SELECT count(*) FROM words')" = 3 ] || fail 'rows are missing after the stop'
 step "m$second was stopped, and m$third serves"

@@ -1,0 +1,100 @@
+"""Executes the `sh` blocks of a manual page on the machines that run.sh boots.
+
+A comment on the line before a block names its hosts:
+
+    <!-- run: db1 db2 -->    runs once on each host, in this order
+    <!-- poll: db1 -->       repeats until it succeeds, where the page tells the reader to repeat it
+
+A `text` block directly after it is the expected output. Its lines must appear in that order, and `…` matches any text.
+"""
+
+import os
+import re
+import subprocess
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+DOCS = Path(__file__).resolve().parents[2] / "docs"
+DEADLINE_SECONDS = 240
+HEADING_OR_BLOCK = re.compile(
+    r"^##+ (?:\d\. )?(?P<heading>[^\n]+)"
+    r"|^<!-- (?P<mode>run|poll): (?P<hosts>[\w ]+) -->\n```sh\n(?P<script>.*?)^```\n(?:\n```text\n(?P<expected>.*?)^```)?",
+    re.MULTILINE | re.DOTALL,
+)
+
+
+def execute(host: str, script: str) -> subprocess.CompletedProcess[str]:
+    pid = Path(os.environ["REGENT_MACHINES"], "hosts", host, "pid").read_text().strip()
+    enter = ["nsenter", "--target", pid, "--all", "--root", "--wd", "timeout", str(DEADLINE_SECONDS)]
+    return subprocess.run(
+        [*enter, "bash", "-euo", "pipefail", "-c", f"cd\n{script}"],
+        env={"PATH": "/usr/sbin:/usr/bin", "HOME": "/root"},
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        encoding="utf-8",
+    )
+
+
+def matches(expected: str, output: str) -> bool:
+    remaining = (" ".join(line.split()) for line in output.splitlines())
+    patterns = (re.escape(" ".join(line.split())).replace("…", ".*") for line in expected.splitlines() if line)
+    return all(any(re.fullmatch(pattern, line) for line in remaining) for pattern in patterns)
+
+
+def run(host: str, script: str, expected: str = "", *, poll: bool = False) -> str:
+    print(f"{host}# {script.splitlines()[0]}")
+    deadline = time.monotonic() + (DEADLINE_SECONDS if poll else 0)
+    while True:
+        result = execute(host, script)
+        if result.returncode == 0 and matches(expected, result.stdout):
+            print(result.stdout)
+            return result.stdout.strip()
+        if time.monotonic() >= deadline:
+            raise AssertionError(f"{host}: exit {result.returncode}\n{script}\nexpected:\n{expected}\ngot:\n{result.stdout}")
+        time.sleep(1)
+
+
+@dataclass
+class Block:
+    heading: str
+    hosts: list[str]
+    script: str
+    expected: str
+    poll: bool
+    executed: bool = False
+
+
+class Page:
+    def __init__(self, name: str) -> None:
+        text = (DOCS / f"{name}.md").read_text(encoding="utf-8")
+        self.blocks: list[Block] = []
+        heading = ""
+        for found in HEADING_OR_BLOCK.finditer(text):
+            if found["heading"]:
+                heading = found["heading"]
+            else:
+                hosts, expected = found["hosts"].split(), found["expected"] or ""
+                self.blocks.append(Block(heading, hosts, found["script"], expected, poll=found["mode"] == "poll"))
+        assert len(self.blocks) == len(re.findall("<!-- (?:run|poll)", text)), f"{name} has a marker without an sh block"
+
+    def paste(self, *headings: str, values: Mapping[str, str] | None = None) -> str:
+        """Runs these sections and returns the last output. `values` replaces the examples that a reader must fill in."""
+        output = ""
+        for heading in headings:
+            blocks = [block for block in self.blocks if block.heading == heading]
+            assert blocks, f"no commands under {heading!r}"
+            for block in blocks:
+                script = block.script
+                for example, value in (values or {}).items():
+                    script = script.replace(example, value)
+                for host in block.hosts:
+                    output = run(host, script, block.expected, poll=block.poll)
+                block.executed = True
+        return output
+
+    def assert_all_executed(self) -> None:
+        skipped = [block.heading for block in self.blocks if not block.executed]
+        assert not skipped, f"marked but never executed: {skipped}"

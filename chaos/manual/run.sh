@@ -1,0 +1,62 @@
+#!/usr/bin/env bash
+# Executes the commands of the manual's task pages on machines with systemd, SSH, HAProxy and S3 (root only).
+#
+#   chaos/manual/run.sh [--programs DIRECTORY] [PYTEST-ARGUMENT…]      chaos/manual/run.sh -k haproxy -s
+#   chaos/manual/run.sh [--programs DIRECTORY] --shell                 keeps the machines up: run `pytest -k PAGE` in that shell
+#
+# DIRECTORY holds `regent` and `regentctl` (default: target/debug). page.py describes the markers in the pages.
+set -euo pipefail
+# shellcheck source-path=SCRIPTDIR source=machines.sh
+. "$(dirname "$0")/machines.sh"
+programs=${CARGO_TARGET_DIR:-$repo/target}/debug
+[ "${1:-}" != --programs ] || { programs=$(cd "$2" && pwd); shift 2; }
+
+# Downloads come first, because the namespaces have no outside network.
+if [ -z "${REGENT_MACHINES:-}" ]; then
+  seaweedfs=${REGENT_CACHE:-$HOME/.cache/regent}/seaweedfs
+  PATH=$("$repo/chaos/apps/install.sh" lint)/lint/venv/bin:$PATH:$seaweedfs/bin
+  command -v weed >/dev/null || micromamba create -y -q -p "$seaweedfs" -c conda-forge --override-channels seaweedfs >&2
+  postgres18=$(REGENT_VERSIONS=postgres=18 "$repo/chaos/rootfs/versions.sh" postgres)
+  export postgres18
+fi
+isolate "$programs" "$@"
+root=$postgres18:$root
+look() { tail -n 20 "$work"/m*/console "$work/s3/log" >&2 || true; }
+
+mkdir "$work/s3" "$work/hosts"
+echo '{"identities":[{"name":"regent","credentials":[{"accessKey":"regent","secretKey":"only-for-tests"}],"actions":["Admin"]}]}' \
+  >"$work/s3.json"
+weed server -s3 -dir="$work/s3" -ip="$(address 254)" -s3.config="$work/s3.json" -master.volumeSizeLimitMB=256 -volume.max=20 \
+  -master.telemetry=false >"$work/s3/log" 2>&1 &
+
+hosts=([1]=db1 db2 db3 db4 app admin)
+for machine in "${!hosts[@]}"; do
+  boot "$machine" "${hosts[machine]}"
+  ln -s "../m$machine" "$work/hosts/${hosts[machine]}"
+  for other in "${!hosts[@]}"; do echo "$(address "$other") ${hosts[other]}"; done >>"$work/m$machine/root/etc/hosts"
+done
+# Debian's package scripts, which create this user and its directories, have not run.
+on 5 systemd-sysusers --inline 'u haproxy' 2>/dev/null
+on 5 mkdir -p /var/lib/haproxy /run/haproxy
+
+# The admin host has a built checkout and SSH access to the database hosts.
+admin=$work/hosts/admin/root/root
+install -D -t "$admin/target/release" "$programs/regent" "$programs/regentctl"
+install -D -m 644 -t "$admin/agent/systemd" "$repo/agent/systemd/"*
+mkdir -p "$admin/.ssh"
+on 6 ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519
+for machine in 1 2 3 4; do
+  disk=$work/m$machine/root
+  install -D -m 600 "$admin/.ssh/id_ed25519.pub" "$disk/root/.ssh/authorized_keys"
+  echo 'Subsystem sftp internal-sftp' >"$disk/etc/ssh/sshd_config"
+  on "$machine" ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/ssh_host_ed25519_key
+  echo "db$machine $(cat "$disk/etc/ssh/ssh_host_ed25519_key.pub")" >>"$admin/.ssh/known_hosts"
+  on "$machine" systemctl start ssh
+done
+
+create_bucket() { timeout 10 weed shell -master="$(address 254):9333" <<<'s3.bucket.create -name backups' | grep 'created bucket'; }
+wait_for "$work/waited" 120 'the S3 bucket' create_bucket
+
+cd "$repo/chaos/manual"
+export PYTHONDONTWRITEBYTECODE=1 PYTEST_ADDOPTS='-p no:cacheprovider -v --tb=short --exitfirst'
+if [ "${1:-}" = --shell ]; then bash; else pytest "$@"; fi

@@ -1,0 +1,208 @@
+"""One test per task page. Each establishes its prerequisites from the other pages, so it also runs alone."""
+
+import re
+
+import pytest
+from page import Page, execute, matches, run
+
+PREPARE_HOSTS = ("Create certificates and passwords", "Copy the files", "Write the configuration", "Set up the services")
+ENABLE_BACKUPS = ("Configure the repository", "Start the archiver", "Check")
+S3 = {
+    "YOUR_ACCESS_KEY": "regent",
+    "YOUR_SECRET_KEY": "only-for-tests",
+    "https://s3.eu-central-1.amazonaws.com": "http://10.0.0.254:8333",
+}
+EXAMPLE_TIME = "2026-11-21 10:59:59+01"
+CREATE_ORDERS = "DROP TABLE IF EXISTS orders; CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id"
+ORDERS = list(range(1, 1001))
+
+
+def psql(query: str, member: int = 1, port: int = 6001) -> str:
+    return f'PGPASSWORD=$(cat /etc/regent/app) psql -h 10.0.0.{member} -p {port} -U app -Atqc "{query}"'
+
+
+def sql(query: str, member: int = 1, port: int = 6001) -> str:
+    return run("db1", psql(query, member, port))
+
+
+def orders(member: int = 1, port: int = 6001, table: str = "orders") -> list[int]:
+    result = execute("db1", psql(f"SELECT id FROM {table} ORDER BY id", member, port))
+    assert result.returncode == 0, result.stdout
+    return [int(line) for line in result.stdout.split()]
+
+
+def succeeds(host: str, script: str) -> bool:
+    return execute(host, script).returncode == 0
+
+
+def wait_for_members() -> None:
+    run("db1", "for id in 1 2 3; do curl -fso /dev/null http://10.0.0.$id:8008/read-only-sync; done", poll=True)
+
+
+def promote_m1() -> None:
+    wait_for_members()
+    run("db1", "curl -fso /dev/null http://10.0.0.1:8008/primary || regentctl switchover --to m1 --yes")
+    wait_for_members()
+
+
+@pytest.fixture
+def empty_hosts() -> None:
+    if succeeds("db1", "test -d /etc/regent"):
+        Page("start/linux").paste("Rollback")
+
+
+@pytest.fixture
+def cluster() -> None:
+    if not succeeds("db1", "test -d /etc/regent"):
+        Page("start/linux").paste(*PREPARE_HOSTS, "Start the cluster", "Check")
+    promote_m1()
+    sql(CREATE_ORDERS)
+
+
+@pytest.fixture
+def backups(cluster: None) -> None:
+    if not succeeds("db1", "systemctl is-active regent-archive"):
+        Page("backup/backups").paste(*ENABLE_BACKUPS, values=S3)
+    Page("backup/backups").paste("Check")
+
+
+@pytest.fixture
+def before_damage(backups: None) -> dict[str, str]:
+    """Deletes all orders but the first, and returns the recovery target. Order 1001 is only in the WAL archive."""
+    sql("INSERT INTO orders VALUES (1001)")
+    target = sql("SELECT now()")
+    sql("DELETE FROM orders WHERE id > 1")
+    run("db1", f"regentctl restore --at '{target}' --dry-run", poll=True)
+    return {EXAMPLE_TIME: target}
+
+
+def test_wrong_output_is_rejected() -> None:
+    assert matches("m1 … 17\nm2", "header\nm1   primary  17\nm2")
+    for wrong in ("m1 primary 18\nm2", "m1 primary 170\nm2", "m2\nm1 primary 17", "m1 primary 17", ""):
+        assert not matches("m1 … 17\nm2", wrong)
+
+
+def test_install(empty_hosts: None) -> None:
+    page = Page("start/linux")
+    page.paste(*PREPARE_HOSTS, "Start the cluster", "Check")
+    sql(CREATE_ORDERS)
+    assert orders(member=2) == ORDERS
+    page.paste("Rollback")
+    assert not succeeds("db1", "pgrep -x 'postgres|regent'")
+    page.assert_all_executed()
+
+
+def test_switchover(cluster: None) -> None:
+    page = Page("operate/switchover")
+    page.paste("Switch over", "Check")
+    assert sql("SELECT inet_server_addr()") == "10.0.0.2"
+    sql("INSERT INTO orders VALUES (1001)")
+    page.paste("Rollback", "Maintenance mode")
+    assert sql("SELECT inet_server_addr()") == "10.0.0.1"
+    assert orders() == [*ORDERS, 1001]
+    page.assert_all_executed()
+
+
+def test_haproxy(cluster: None) -> None:
+    page = Page("connect/haproxy")
+    page.paste("Configure HAProxy", "Check")
+    sql("INSERT INTO orders VALUES (1001)", member=5, port=5000)
+    assert orders(member=5, port=5000) == [*ORDERS, 1001]
+    page.paste("Rollback")
+    page.assert_all_executed()
+
+
+def test_parameters(cluster: None) -> None:
+    page = Page("operate/database-parameters")
+    page.paste("Set the parameter", "Restart the replicas", "Restart the primary", "Check", "Rollback")
+    promote_m1()
+    page.paste("Restart the replicas", "Restart the primary")
+    assert sql("SHOW max_connections") == "300", "the page says that it cannot be lowered"
+    assert orders() == ORDERS
+    page.assert_all_executed()
+
+
+def test_add_replica(cluster: None) -> None:
+    page = Page("operate/members")
+    page.paste("Get the next member ID", "Copy the files", "Configure and start the member", "Check")
+    assert orders(member=4, port=5432) == ORDERS
+    page.paste("Remove a member")
+    assert "m4" not in run("db1", "regentctl member list")
+    assert orders() == ORDERS
+    page.assert_all_executed()
+
+
+def test_backups(cluster: None) -> None:
+    page = Page("backup/backups")
+    page.paste(*ENABLE_BACKUPS, "Restore drills", "Rollback", values=S3)
+    # A leftover slot would retain WAL until the volume is full.
+    for member in (1, 2, 3):
+        slots = psql("SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'regent_archive'", member, 5432)
+        run("db1", slots, "0", poll=True)
+    assert orders() == ORDERS
+    page.assert_all_executed()
+
+
+def test_partial_restore(before_damage: dict[str, str]) -> None:
+    page = Page("backup/partial-restore")
+    page.paste("Restore a table", "Check", values=before_damage)
+    assert orders(table="public_restored.orders") == [*ORDERS, 1001]
+    page.paste("Rollback")
+    assert orders() == [1]
+    page.assert_all_executed()
+
+
+def test_pitr(before_damage: dict[str, str]) -> None:
+    page = Page("backup/pitr")
+    page.paste("Preview the restore", "Restore", "Check", values=before_damage)
+    assert orders() == [*ORDERS, 1001]
+    page.paste("Rollback", "Check", "Confirm the restore")
+    assert orders() == [1]
+    page.paste("Restore", "Check", "Confirm the restore", values=before_damage)
+    assert orders() == [*ORDERS, 1001]
+    sql("DROP TABLE orders")
+    page.paste("Restore a stopped cluster", values=before_damage)
+    wait_for_members()
+    page.paste("Confirm or roll back")
+    assert orders() == [*ORDERS, 1001]
+    page.assert_all_executed()
+
+
+def test_major_upgrade(backups: None) -> None:
+    page = Page("operate/major-upgrades")
+    for ending, rows in (("Rollback", ORDERS), ("Confirm the upgrade", [*ORDERS, 1001])):
+        promote_m1()
+        printed = page.paste("Rehearse", "Stop the cluster", "Upgrade the primary")
+        follow = re.findall(r"--follow \d+", printed)[0]
+        page.paste("Prepare the replicas", "Start the new version", "Check", values={"--follow 7": follow})
+        assert [orders(member, 5432) for member in (1, 2, 3)] == [ORDERS] * 3
+        sql("INSERT INTO orders VALUES (1001)")
+        Page("backup/backups").paste("Check")
+        page.paste(ending)
+        assert orders() == rows
+    page.assert_all_executed()
+
+
+def test_adopt(empty_hosts: None) -> None:
+    Page("start/linux").paste(*PREPARE_HOSTS)
+    run(
+        "db1",
+        """pg_createcluster 17 main --locale C.UTF-8 -o listen_addresses='*' -o work_mem=7MB \
+            -o external_pid_file=/run/postgresql/17-main.pid
+        echo 'host all all 10.0.0.0/24 scram-sha-256' >> /etc/postgresql/17/main/pg_hba.conf
+        systemctl start postgresql@17-main
+        setpriv --reuid postgres --regid postgres --clear-groups psql \
+            -c "CREATE ROLE app LOGIN PASSWORD '$(cat /etc/regent/app)'" -c 'CREATE DATABASE app OWNER app'""",
+    )
+    sql(CREATE_ORDERS, port=5432)
+    page = Page("migrate/in-place")
+    page.paste("Prepare the configuration", "Do a dry run", "Adopt the server", "Start the replicas", "Check")
+    assert [orders(member, 5432) for member in (1, 2, 3)] == [ORDERS] * 3
+    assert sql("SHOW work_mem", member=2, port=5432) == "7MB"
+    run("db1", 'members=$(regentctl list); echo "$members"; [[ $members != *warning:* ]]', poll=True)
+    sql("INSERT INTO orders VALUES (1001)")
+    page.paste("Rollback")
+    assert orders(port=5432) == [*ORDERS, 1001]
+    page.assert_all_executed()
+    run("db1", "pg_dropcluster --stop 17 main")
+    Page("start/linux").paste("Rollback")
