@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks formatting, lints and types of the stock clients and of the data path tests. Writes nothing into the checkout.
+# Checks formatting, lints and types of the stock clients and of the Python under chaos. Writes nothing into the checkout.
 set -euo pipefail
 cd "$(dirname "$0")"
 cache=$(./install.sh java python go lint)
@@ -7,10 +7,10 @@ tools=$cache/lint
 
 shellcheck ./*.sh
 
-"$tools/venv/bin/ruff" format --quiet --no-cache --config lint/ruff.toml --diff python ../data
-"$tools/venv/bin/ruff" check --quiet --no-cache --config lint/ruff.toml python ../data
+"$tools/venv/bin/ruff" format --quiet --no-cache --config lint/ruff.toml --diff python ../{compat,data,manual,reference}
+"$tools/venv/bin/ruff" check --quiet --no-cache --config lint/ruff.toml python ../{compat,data,manual,reference}
 "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --python-executable "$cache/python/venv/bin/python" python
-"$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --exclude '(test_.*|conftest)\.py' ../data
+"$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --exclude '(test_.*|conftest)\.py' ../{compat,data,manual,reference}
 
 unformatted=$(gofmt -l go)
 [ -z "$unformatted" ] || { echo "lint: run gofmt -w on $unformatted" >&2; exit 1; }

@@ -12,7 +12,7 @@ fn recipes(page: &str) -> Vec<(&str, &str)> {
     for pair in parts.chunks_exact(2) {
         let (language, code) = pair[1].split_once('\n').expect("a code block has lines");
         if language != "sh" {
-            let link = pair[0].rsplit_once("](../chaos/apps/").and_then(|(_, rest)| rest.split_once(')'));
+            let link = pair[0].rsplit_once("](../../chaos/apps/").and_then(|(_, rest)| rest.split_once(')'));
             recipes.push((link.unwrap_or_else(|| panic!("no link to the source of:\n{code}")).0, code));
         }
     }

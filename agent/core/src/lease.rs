@@ -1,4 +1,4 @@
-//! The lease: two ledgers, one on each side (ARCHITECTURE.md, "The lease").
+//! The lease: two ledgers, one on each side (docs/development/failover-protocol.md).
 //!
 //! ```text
 //!   holder:  sent ─────────────────────── sent + lease          obeys the earlier clock

@@ -1,4 +1,4 @@
-//! Where acknowledged writes are: sync set, floor, freeze, appointment, rejoin (ARCHITECTURE.md, "The life of a failover").
+//! Where acknowledged writes are: sync set, floor, freeze, appointment, rejoin (docs/development/failover-protocol.md).
 //!
 //! ```text
 //!   coordinator ──ballot──► Freeze / Follow / Promote ──► members (record, server, history)

@@ -1,4 +1,4 @@
-//! Who may write, and until when (ARCHITECTURE.md, "The lease").
+//! Who may write, and until when (docs/development/failover-protocol.md).
 //!
 //! ```text
 //!   holder:  sends ───────────────── sent + lease ► killed           Request: Sent ► Confirmed ► Granted

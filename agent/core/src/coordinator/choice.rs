@@ -1,4 +1,4 @@
-//! Who may be appointed, and who is (ARCHITECTURE.md, "The life of a failover").
+//! Who may be appointed, and who is (docs/development/failover-protocol.md).
 //!
 //! Refusing is safe; appointing somebody who lacks an acknowledged write is not. So everything that is not proved refuses.
 

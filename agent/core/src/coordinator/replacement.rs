@@ -1,4 +1,4 @@
-//! Replacing the primary: fence the old epoch, freeze, compare, appoint (ARCHITECTURE.md, "The life of a failover").
+//! Replacing the primary: fence the old epoch, freeze, compare, appoint (docs/development/failover-protocol.md).
 //!
 //! ```text
 //!   begin ──► Freeze to all ──► enough answers? ──► old epoch over? ──► Appoint (compare-and-swap) ──► Promote, Follow

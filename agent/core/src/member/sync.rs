@@ -1,4 +1,4 @@
-//! The sync set, driven by the member that serves (ARCHITECTURE.md, "The life of a failover").
+//! The sync set, driven by the member that serves (docs/development/failover-protocol.md).
 //!
 //! ```text
 //!   loosening:   commit to Raft ──► change the server

@@ -376,6 +376,9 @@ mod tests {
     use std::sync::Barrier;
     use std::thread;
 
+    use regent_node::config::TlsFiles;
+    use regent_node::setup::load_tls;
+
     use super::*;
 
     const SETTINGS: &str = r#"

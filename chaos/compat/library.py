@@ -1,0 +1,182 @@
+"""Reads the public items of Rust libraries from their source, and compares two versions.
+
+Nothing is compiled, so a released commit is checked in seconds. Of macros, only `impl_<trait>!(Type)` is understood.
+A new field or enum variant does not count as a break.
+"""
+
+import re
+import tomllib
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import tree_sitter_rust
+from tree_sitter import Language, Node, Parser
+
+PARSER = Parser(Language(tree_sitter_rust.language()))
+FUNCTIONS = ("function_item", "function_signature_item")
+
+
+@dataclass(eq=False)
+class Item:
+    """A module, type, trait, function, constant, field or variant."""
+
+    name: str
+    parent: "Item | None" = None
+    signature: str = ""
+    is_public: bool = True
+    # A trait method without a body. Adding one breaks every outside implementation.
+    is_required: bool = False
+    # The path that a `use` declaration imports.
+    target: list[str] | None = None
+    children: list["Item"] = field(default_factory=list)
+
+    def add(self, child: "Item") -> "Item":
+        child.parent = self
+        self.children.append(child)
+        return child
+
+
+def text(node: Node | None) -> str:
+    return node.text.decode() if node and node.text else ""
+
+
+def part(node: Node, name: str) -> str:
+    return text(node.child_by_field_name(name))
+
+
+def unqualified(code: str) -> str:
+    return re.sub(r"\s*([^\w\s])\s*", r"\1", re.sub(r"\b[a-z_0-9]+::", "", code)).replace(",)", ")")
+
+
+def signature(node: Node) -> str:
+    if parameters := node.child_by_field_name("parameters"):
+        types = [part(each, "type") or text(each).removeprefix("mut ") for each in parameters.named_children]
+        is_async = any(each.type == "function_modifiers" and "async" in text(each) for each in node.children)
+        return unqualified(f"{'async ' * is_async}fn({','.join(types)}){part(node, 'return_type')}")
+    body = node.child_by_field_name("body")
+    if body and body.type == "ordered_field_declaration_list" and (node.type == "enum_variant" or "pub " in text(body)):
+        return unqualified(",".join(map(text, body.children_by_field_name("type"))))
+    return unqualified(part(node, "type"))
+
+
+def imports(node: Node, prefix: list[str]) -> Iterator[tuple[str, list[str]]]:
+    if names := node.child_by_field_name("list"):
+        for each in names.named_children:
+            yield from imports(each, prefix + part(node, "path").split("::"))
+    else:
+        path = prefix + (part(node, "path") if node.type == "use_as_clause" else text(node)).split("::")
+        path = path[:-1] if path[-1] == "self" else path
+        yield part(node, "alias") or path[-1], path
+
+
+def with_attributes(body: Node) -> Iterator[tuple[Node, str]]:
+    attributes = ""
+    for node in body.named_children:
+        if node.type == "attribute_item":
+            attributes += text(node)
+        elif not node.type.endswith("comment"):
+            if "cfg(test)" not in attributes:
+                yield node, attributes
+            attributes = ""
+
+
+class Libraries:
+    """The library crates under `agent` and `controller` of one checkout."""
+
+    def __init__(self, checkout: Path) -> None:
+        self.root = Item("")
+        self.impls: list[tuple[Item, Node]] = []
+        for source in sorted([*checkout.glob("agent/**/src/lib.rs"), *checkout.glob("controller/src/lib.rs")]):
+            name = tomllib.loads((source.parents[1] / "Cargo.toml").read_text())["package"]["name"]
+            self.read_file(self.root.add(Item(name.replace("-", "_"))), source, source.parent)
+        for module, node in self.impls:
+            for owner in self.resolve(module, part(node, "type").split("<")[0].split("::")):
+                if trait := part(node, "trait"):
+                    owner.add(Item("impl", signature=unqualified(trait)))
+                elif body := node.child_by_field_name("body"):
+                    self.read(owner, body, checkout)
+        self.add_blanket_impls()
+
+    def add_blanket_impls(self) -> None:
+        """`impl<T: Bound> Trait for T` gives `Trait` to each type that implements `Bound`."""
+        for _, node in self.impls:
+            if bound := re.match(rf"<{re.escape(part(node, 'type'))}: (\w+)", part(node, "type_parameters")):
+                for _, item in list(self.public(self.root)):
+                    if item.parent and (item.name, item.signature) == ("impl", bound[1]):
+                        item.parent.add(Item("impl", signature=part(node, "trait")))
+
+    def read_file(self, module: Item, file: Path, directory: Path) -> None:
+        self.read(module, PARSER.parse(file.read_bytes()).root_node, directory)
+
+    def read(self, owner: Item, body: Node, directory: Path) -> None:
+        inherits = body.parent is not None and body.parent.type in ("trait_item", "enum_item", "enum_variant")
+        for node, attributes in with_attributes(body):
+            is_public = inherits or text(node).startswith("pub ")
+            if node.type == "impl_item":
+                self.impls.append((owner, node))
+            elif call := re.fullmatch(r"impl_(\w+)!\((\w+)\);", text(node)):
+                self.read(owner, PARSER.parse(f"impl {call[1].title()} for crate::{call[2]} {{}}".encode()).root_node, directory)
+            elif argument := node.child_by_field_name("argument"):
+                for name, path in imports(argument, []):
+                    owner.add(Item(name, is_public=is_public, target=path))
+            elif name := part(node, "name"):
+                item = owner.add(Item(name, None, signature(node), is_public, node.type == "function_signature_item"))
+                for trait in re.findall(r"[A-Z]\w+", " ".join(re.findall(r"derive\((.*?)\)", attributes, re.DOTALL))):
+                    item.add(Item("impl", signature=trait))
+                inner = node.child_by_field_name("body")
+                if inner and node.type not in FUNCTIONS and inner.type != "ordered_field_declaration_list":
+                    self.read(item, inner, directory / name)
+                elif node.type == "mod_item":
+                    file = directory / f"{name}.rs"
+                    self.read_file(item, file if file.exists() else directory / name / "mod.rs", directory / name)
+
+    def resolve(self, module: Item, path: list[str], skip: Item | None = None) -> list[Item]:
+        """The definitions that `path` names in `module`. A function and a module may share a name."""
+        found = [module]
+        for index, name in enumerate(path):
+            if name == "crate":
+                while found[0].parent and found[0].parent is not self.root:
+                    found = [found[0].parent]
+            elif name == "super":
+                found = [each.parent for each in found if each.parent]
+            elif name != "self":
+                named = [child for each in found for child in each.children if child.name == name and child is not skip]
+                if index < len(path) - 1:
+                    named = [each for each in named if each.children] or named
+                named = named or [crate for crate in self.root.children if index == 0 and crate.name == name]
+                found = [item for child in named for item in self.definitions(child)]
+        return found
+
+    def definitions(self, item: Item) -> list[Item]:
+        return (self.resolve(item.parent, item.target, item) if item.target and item.parent else []) or [item]
+
+    def public(self, owner: Item, prefix: str = "") -> Iterator[tuple[str, Item]]:
+        """Every path by which a user reaches an item."""
+        for child in filter(lambda child: child.is_public, owner.children):
+            if child.name == "*" and child.target:
+                for module in self.resolve(owner, child.target[:-1]):
+                    yield from self.public(module, prefix)
+                continue
+            for item in filter(lambda item: item.is_public, self.definitions(child)):
+                yield prefix + child.name, item
+                yield from self.public(item, f"{prefix}{child.name}::")
+
+
+def breaks(released: Path, current: Path) -> Iterator[str]:
+    before, after = (list(each.public(each.root)) for each in (Libraries(released), Libraries(current)))
+    items: dict[str, list[Item]] = {}
+    for path, item in after:
+        items.setdefault(path, []).append(item)
+    # A type that is re-exported under its released name may have another name in today's signatures.
+    names: dict[str, set[str]] = {}
+    for path, item in before:
+        names.setdefault(item.name, {item.name}).update(each.name for each in items.get(path, []))
+    for path, item in before:
+        pattern = re.sub(r"[A-Z]\w*", lambda word: f"({'|'.join(names.get(word[0], {word[0]}))})", re.escape(item.signature))
+        if not any(re.fullmatch(pattern, each.signature) for each in items.get(path, [])):
+            yield f"{path} {item.signature} is gone or has another type"
+    paths, required = {path for path, _ in before}, {path for path, item in before if item.is_required}
+    for path, item in after:
+        if item.is_required and path not in required and path.rpartition("::")[0] in paths:
+            yield f"{path} is a new required method"
