@@ -1,4 +1,4 @@
-# Regent: what can be done with this checkout. `make` alone prints the list.
+# Regent: what can be done with this checkout. `make` lists the main targets, and `make help-all` every one.
 
 ENGINE  ?= mysql
 ENGINES ?= mysql mariadb postgres
@@ -20,14 +20,24 @@ SERVERS ?=
 ARCH    ?=
 WITHOUT ?=
 NAME    ?=
+# The Cargo profile of `demo` and `up`. `release` takes much longer to build, and fails over faster.
+BUILD   ?= demo
 
 CHAOS := target/release/regent-chaos
-SHELLCHECKED := .ci/cache .ci/run .ci/seed $(addprefix chaos/,data/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
+MAIN := demo up down build image check test test-all scenarios scenario bench help-all
+# Every integration test but those of single engines, which start a hundred clusters.
+QUICK_TESTS := $(filter-out mysql mariadb postgres,$(sort $(basename $(notdir \
+	$(patsubst %/main.rs,%,$(wildcard $(foreach dir,* */*,$(dir)/tests/*.rs $(dir)/tests/*/main.rs)))))))
+SHELLCHECKED := .ci/cache .ci/run .ci/seed $(addprefix chaos/,data/run.sh manual/machines.sh manual/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 
+PYTHON = "$$(chaos/apps/install.sh lint)/lint/venv/bin/python" -B
+GENERATE = $(PYTHON) chaos/reference/generate.py "$${CARGO_TARGET_DIR:-target}/debug"
+# Tests of servers wait more than they compute: two for each processor.
+THREADS = RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(( 2 * $$(nproc) ))}
 OPTIONS = --engine $(ENGINE) --profile $(PROFILE) --rounds $(ROUNDS) $(if $(REPORT),--report $(REPORT)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 # Runs one step with its name before and its time after it.
@@ -37,14 +47,25 @@ endef
 
 .PHONY: help move-in-demo second-site-demo adopt-demo cdc-demo cdc-debezium-demo prepare restore-demo restore-measure restore-soak rootfs build demo soak up down bench load power upgrade units versions fuzz model check test test-unit test-versions patience test-live test-faults test-scenes test-kube test-charts test-nodes kube-up kube-down kube-check kube-demo kube-soak database-demo database-changes database-days kube-many kube-objects kube-life kube-move-in kube-restore kube-keys red kube-upgrade upgrade-data archive-s3 image
 
-help: ## print this list
+.PHONY: help-all build-demo test-all test-engines reference
+help:
+	@echo 'make <target> [ENGINE=mysql|mariadb|postgres]'
+	@echo
+	@for name in $(MAIN); do awk -F ':.*## ' -v name=$$name '$$1 == name { printf "  %-10s %s\n", $$1, $$2 }' Makefile; done
+
+help-all: ## list every target
 	@echo 'make <target> [ENGINE=mysql|mariadb|postgres] [PROFILE=default|fast] [ROUNDS=5] [N=30] [REPORT=file.json]'
 	@echo '              [LEVEL=api|control-plane|nodes] [KUBE=name] [ARCH=amd64|arm64]'
 	@echo
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  %-18s %s\n", $$1, $$2 }' Makefile
 
-demo: build ## start three members, kill the primary ROUNDS times, show what a client noticed
-	@$(CHAOS) demo $(OPTIONS)
+demo: build-demo ## start three members, kill the primary five times, and count lost writes
+	@target/$(BUILD)/regent-chaos demo $(OPTIONS)
+
+build-demo:
+	@chaos/prepare.sh chaos/packages-build.txt
+	@echo 'Building with the profile $(BUILD) (some minutes the first time). BUILD=release gives the speed of the shipped binaries.'
+	@cargo build --profile $(BUILD) --locked -p regent -p regentctl -p regent-chaos
 
 soak: ROUNDS = 500
 soak: build ## the same for hours: ROUNDS=500, a line a round, REPORT=file.json at the end
@@ -64,11 +85,12 @@ power: ROUNDS = 1
 power: build ## cut the power of members that acknowledge from memory, ROUNDS=1 of each kind (root; ENGINE=mysql|mariadb)
 	@$(CHAOS) suite --power --engine $(ENGINE) --profile $(PROFILE) --repeat $(ROUNDS) $(if $(REPORT),--report $(REPORT)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
-up: build ## start a cluster in the background and print what to try
-	@$(CHAOS) up --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
+up: build-demo ## start a cluster in the background, and print what to try
+	@target/$(BUILD)/regent-chaos up --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
 
-down: ## end the cluster in the background
-	@if [ -x $(CHAOS) ]; then $(CHAOS) down; else echo 'No cluster runs in the background; `make up` starts one.'; fi
+down: BUILT = $(firstword $(wildcard target/$(BUILD)/regent-chaos $(CHAOS)))
+down: ## stop and remove that cluster
+	@$(if $(BUILT),$(BUILT) down,echo 'No cluster runs in the background; `make up` starts one.')
 
 bench: build ## measure N failovers of each kind; PEER=patroni measures another product in the same run
 	@target/release/regent-bench --engine $(ENGINE) --profile $(PROFILE) -n $(N) $(if $(PEER),--peer $(PEER)) $(if $(REPORT),--report $(REPORT)) $(ARGS)
@@ -84,7 +106,7 @@ sessions: build ## memory of agents of ENGINE with many sessions, members and sw
 upgrade: build ## start a cluster of ENGINE with the programs of the commit FROM, or with servers of the version SERVERS, and upgrade it while clients write
 	@$(CHAOS) upgrade $(if $(SERVERS),--from-server $(SERVERS),--from $(FROM)) --engine $(ENGINE) --profile slow $(ARGS)
 
-units: build ## agent/systemd on three machines with a systemd of their own, set up as docs/security/systemd.md says (root)
+units: build ## agent/systemd on three machines with a systemd of their own, set up as docs/start/linux.md says (root)
 	@chaos/units.sh --programs target/release $(ARGS)
 
 restore-demo: build ## drop a table of a cluster of ENGINE under load, and bring the cluster back to the instant before
@@ -206,19 +228,31 @@ scenarios: ## list every scenario with its engines, cost and needs
 plan: ## list the scenarios that CI runs for SEED, or for the last commit
 	@export SEED=$(or $(SEED),$$(.ci/seed)); echo "seed $$SEED"; chaos/scenario.sh --planned --list
 
-test: export FAULTS ?= kill-server,delete-pod
-test: $(filter-out $(WITHOUT),check test-unit test-faults test-scenes test-kube test-charts test-nodes) ## everything that must pass before a change is merged (an hour and more; WITHOUT=test-nodes leaves that part out)
+test: prepare rootfs ## run the unit tests, the simulation, and a real failover and restore on each engine
+	$(call step,unit and simulation tests,REGENT_LIVE=0 $(THREADS) chaos/test.sh --lib --bins $(QUICK_TESTS:%=--test %))
+	$(call step,generated references,$(GENERATE) --check)
+	$(call step,failover and restore,chaos/scenario.sh $(ENGINES:%=--engine=%) smoke)
 
-check: prepare ## format, lints, dependencies
+test-all: export FAULTS ?= kill-server,delete-pod
+test-all: $(filter-out $(WITHOUT),check test test-engines test-faults test-scenes test-kube test-charts test-nodes) ## run every kind of test, Kubernetes included (over an hour)
+
+reference: ## regenerate the CLI and configuration references in docs/reference
+	@. chaos/harness.sh; build_harness >/dev/null; $(GENERATE)
+
+check: prepare ## check format, lints, crate layers, and compatibility with the last release
 	$(call step,format,cargo fmt --all --check)
 	$(call step,shell scripts,shellcheck --external-sources $(SHELLCHECKED))
 	$(call step,lints,cargo clippy --quiet --workspace --all-targets --locked -- -D warnings)
 	$(call step,stock clients,chaos/apps/lint.sh)
+	$(call step,crate layers,$(PYTHON) chaos/compat/layers.py)
+	$(call step,released interfaces,$(PYTHON) chaos/compat/check.py)
 	$(call step,dependencies,chaos/deny.sh)
 
-# Tests of servers wait more than they compute: two for each processor.
 test-unit: prepare rootfs ## unit tests, the simulation, tests of single engines
-	$(call step,unit and simulation tests,REGENT_LIVE=0 RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(( 2 * $$(nproc) ))} chaos/test.sh)
+	$(call step,unit and simulation tests,REGENT_LIVE=0 $(THREADS) chaos/test.sh)
+
+test-engines: prepare rootfs ## tests of single engines on real servers of ENGINES
+	$(call step,engine tests,$(THREADS) chaos/test.sh $(ENGINES:%=--test %))
 
 test-live: test-faults test-scenes ## the next two
 
@@ -257,7 +291,7 @@ test-nodes: prepare ## every fault (FAULTS=…) once on a real Kubernetes of thr
 	@FAULTS=$${FAULTS:-all} chaos/scenario.sh --draw kube-faults -- $(ARGS)
 	@chaos/scenario.sh --draw kube-install
 
-build: ## build the programs for demo, soak, up and bench
+build: ## build the release binaries into target/release
 	@chaos/prepare.sh chaos/packages-build.txt
 	@echo 'Building the programs (some minutes the first time).'
 	@cargo build --release --locked -p regent -p regentctl -p regent-chaos -p regent-benches

@@ -11,6 +11,15 @@ budget_seconds: 1320
 always: [faults]
 
 rows:
+  # `make test`
+  - name: smoke/failover
+    seconds: 30
+    run: regent-chaos demo --engine $ENGINE --rounds 1 --seed $SEED
+  - name: smoke/restore
+    needs: [root]
+    seconds: 90
+    run: regent-chaos restore --engine $ENGINE
+
   # Failover
   - name: faults/odd
     needs: [root]
@@ -67,6 +76,26 @@ rows:
     needs: [root]
     seconds: 150
     run: chaos/units.sh
+  - name: manual/install
+    engines: [postgres]
+    needs: [root, micromamba]
+    seconds: 115
+    run: chaos/manual/run.sh -k 'wrong_output or install or adopt'
+  - name: manual/operate
+    engines: [postgres]
+    needs: [root, micromamba]
+    seconds: 110
+    run: chaos/manual/run.sh -k 'switchover or haproxy or parameters or add_replica'
+  - name: manual/backup
+    engines: [postgres]
+    needs: [root, micromamba]
+    seconds: 205
+    run: chaos/manual/run.sh -k 'backups or partial or pitr'
+  - name: manual/upgrade
+    engines: [postgres]
+    needs: [root, micromamba]
+    seconds: 285
+    run: chaos/manual/run.sh -k 'major_upgrade'
 
   # Security
   - name: connection-flood
