@@ -669,6 +669,11 @@ automountServiceAccountToken: false
                         "description": "As the annotation said it.",
                         "type": "string"
                       },
+                      "from": {
+                        "description": "The pod that was primary when the switchover was requested. Set until another pod is primary.",
+                        "nullable": true,
+                        "type": "string"
+                      },
                       "says": {
                         "description": "What has become of it.",
                         "type": "string"
@@ -677,6 +682,11 @@ automountServiceAccountToken: false
                         "description": "Set while the switchover waits for a replica or a lock.",
                         "nullable": true,
                         "properties": {
+                          "blocker": {
+                            "default": "",
+                            "description": "What blocked the last attempt.",
+                            "type": "string"
+                          },
                           "primary": {
                             "description": "The pod of the primary. The request is dropped if another pod becomes primary.",
                             "type": "string"

@@ -75,7 +75,7 @@ fn a_server_that_hung_is_told_as_such_and_the_time_that_it_hung_counts() {
         member::Output::Notice(notice) => Some(notice.what.clone()),
         _ => None,
     });
-    let reason = "unhealthy: kept probe fails: timeout (signal 9)".to_owned();
+    let reason = "unhealthy: kept probe fails: timeout [ServerUnhealthy] (signal 9)".to_owned();
     let what = NoticeKind::Exited { reason };
     assert_eq!(notice.as_ref(), Some(&what));
     let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));

@@ -345,7 +345,7 @@ fn volumes_say_what_they_hold_and_no_other_series_gets_them() {
     let mark = Step::Mark { claim: "data-shop-0".to_owned(), data: "mysql 8.4".to_owned() };
     assert!(plan(&old, &seen, NOW).steps.contains(&mark));
     seen.claims.iter_mut().for_each(|claim| claim.data = "mysql 8.4".to_owned());
-    assert_eq!(former::marks(&old, &seen), []);
+    assert_eq!(retained::marks(&old, &seen), []);
     let left = ObservedState { set: None, view: None, ..seen };
     for (engine, version, refused) in
         [("mysql", "8.4.7", false), ("mysql", "9.7", true), ("mysql", "8", true), ("mariadb", "8.4", true)]
