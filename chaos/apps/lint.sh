@@ -10,7 +10,9 @@ shellcheck ./*.sh
 "$tools/venv/bin/ruff" format --quiet --no-cache --config lint/ruff.toml --diff python ../{compat,data,manual,reference}
 "$tools/venv/bin/ruff" check --quiet --no-cache --config lint/ruff.toml python ../{compat,data,manual,reference}
 "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --python-executable "$cache/python/venv/bin/python" python
-"$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --exclude '(test_.*|conftest)\.py' ../{compat,data,manual,reference}
+for suite in ../{compat,data,manual,reference}; do
+  "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --exclude '(test_.*|conftest)\.py' "$suite"
+done
 
 unformatted=$(gofmt -l go)
 [ -z "$unformatted" ] || { echo "lint: run gofmt -w on $unformatted" >&2; exit 1; }
