@@ -69,6 +69,7 @@ keeper_request() {
     # What is applied and not there is made: that needs both.
     */create) applied "$path/another" "$(made another)" ;;
     */patch) applied "$path/$there" "$(made "$there")" ;;
+    */update) as "$keeper" PUT "$path/$there?$dry" "$(as admin GET "$path/$there")" ;;
     */delete) as "$keeper" DELETE "$path/$there?$dry" ;;
     *) echo "no request is known that needs $1/$2"; return 1 ;;
   esac
