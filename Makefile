@@ -28,7 +28,7 @@ MAIN := demo up down build image check test test-all scenarios scenario bench he
 # Every integration test but those of single engines, which start a hundred clusters.
 QUICK_TESTS := $(filter-out mysql mariadb postgres,$(sort $(basename $(notdir \
 	$(patsubst %/main.rs,%,$(wildcard $(foreach dir,* */*,$(dir)/tests/*.rs $(dir)/tests/*/main.rs)))))))
-SHELLCHECKED := .ci/cache .ci/run .ci/seed $(addprefix chaos/,data/run.sh manual/machines.sh manual/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
+SHELLCHECKED := .ci/cache .ci/run .ci/seed $(addprefix chaos/,data/run.sh manual/machines.sh manual/run.sh pods/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
@@ -107,7 +107,7 @@ upgrade: build ## start a cluster of ENGINE with the programs of the commit FROM
 	@$(CHAOS) upgrade $(if $(SERVERS),--from-server $(SERVERS),--from $(FROM)) --engine $(ENGINE) --profile slow $(ARGS)
 
 units: build ## agent/systemd on three machines with a systemd of their own, set up as docs/start/linux.md says (root)
-	@chaos/units.sh --programs target/release $(ARGS)
+	@chaos/manual/run.sh --programs target/release test_units.py $(ARGS)
 
 restore-demo: build ## drop a table of a cluster of ENGINE under load, and bring the cluster back to the instant before
 	@$(CHAOS) restore --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
@@ -164,16 +164,16 @@ kube-soak: build ## the same with every fault, ROUNDS=20 of each (two hours an e
 	@chaos/kube/demo.sh $(KUBE_OPTIONS)
 
 database-demo: ## from nothing to a database of ENGINE by one POST, a backup, a copy in another namespace, a killed primary (root; a quarter of an hour)
-	@chaos/kube/test-objects.sh --engine $(ENGINE) $(ARGS)
+	@chaos/pods/run.sh test_api.py --engine $(ENGINE) $(ARGS)
 
 kube-objects: database-demo
 
 database-days: ## bad days of a Database of ENGINE: no image, a full quota, deleted while being made, a node lost in a roll-out (root)
-	@chaos/kube/test-days.sh --engine $(ENGINE) $(ARGS)
+	@chaos/pods/run.sh test_obstacles.py --engine $(ENGINE) $(ARGS)
 
 .PHONY: database-growth
 database-growth: ## a Database of ENGINE under a writer: volumes grow by themselves, new passwords, another series; the longest gap of each (root)
-	@chaos/kube/test-growth.sh --engine $(ENGINE) $(ARGS)
+	@chaos/pods/run.sh test_growth.py --engine $(ENGINE) $(ARGS)
 
 database-changes: FAULTS = change-settings,change-resources,new-version,window,grow,more-members,sleep,kill-server
 database-changes: ROUNDS = 1
@@ -185,29 +185,29 @@ kube-many: ## N objects of kind Database (200) on a real API server: what the pr
 	@chaos/kube/many.sh --count $(N) $(ARGS)
 
 kube-life: ## one old server of ENGINE in a pod: adopted, three members, backups in an S3 server, restored to an instant, given back (root)
-	@chaos/kube/test-backups.sh --engine $(ENGINE) $(ARGS)
+	@chaos/pods/run.sh test_adoption.py --engine $(ENGINE) $(ARGS)
 
 kube-move-in: ## one old server of ENGINE in a pod is followed by three members in pods, and taken over from (root)
-	@chaos/kube/test-move-in.sh --engine $(ENGINE) $(ARGS)
+	@chaos/pods/run.sh test_migration.py --engine $(ENGINE) $(ARGS)
 
 kube-restore: ## three members of ENGINE in pods, a table is dropped, and they are brought back in place (root)
-	@chaos/kube/test-restore.sh --engine $(ENGINE) $(ARGS)
+	@chaos/pods/run.sh test_restore.py --engine $(ENGINE) $(ARGS)
 
 kube-upgrade: ## a Database of PostgreSQL 17 comes to 18 under a writer, is taken back, and comes there again (root)
-	@chaos/kube/test-upgrade.sh $(ARGS)
+	@chaos/pods/run.sh test_upgrade.py --engine postgres $(ARGS)
 
 .PHONY: kube-snapshots
 kube-snapshots: ## snapshots of volumes of ENGINE on a real Kubernetes: a new database from one in 30 s, under writes and kills (root)
-	@chaos/kube/test-snapshots.sh --engine $(ENGINE) $(ARGS)
+	@chaos/pods/run.sh test_snapshots.py --engine $(ENGINE) $(ARGS)
 
 kube-keys: ## passwords and CA of a cluster of ENGINE in pods are changed while it serves (root; ten minutes)
-	@chaos/kube/rotate.sh --engine $(ENGINE) $(ARGS)
+	@chaos/pods/run.sh test_rotation.py --engine $(ENGINE) $(ARGS)
 
 red: prepare ## show that tests of what nobody may do fail on the version FROM, and why (root; half an hour)
 	@chaos/red.sh $(FROM)
 
 upgrade-data: build ## bring a cluster of PostgreSQL 17 to 18 by `regent upgrade`: rehearsed, done, taken back (root; ARGS=--running: while it serves)
-	@chaos/upgrade-data.sh --programs target/release $(ARGS)
+	@REGENT_BIN=target/release/regent chaos/data/run.sh postgres test_upgrade.py -s -k $(if $(filter --running,$(ARGS)),running,stopped)
 
 archive-s3: ## store the log of real servers in a real S3 server (SeaweedFS), through failovers
 	@chaos/archive-s3.sh
@@ -230,6 +230,7 @@ plan: ## list the scenarios that CI runs for SEED, or for the last commit
 
 test: prepare rootfs ## run the unit tests, the simulation, and a real failover and restore on each engine
 	$(call step,unit and simulation tests,REGENT_LIVE=0 $(THREADS) chaos/test.sh --lib --bins $(QUICK_TESTS:%=--test %))
+	$(call step,controls of the pytest harness,$(PYTHON) -m pytest chaos/blackbox)
 	$(call step,generated references,$(GENERATE) --check)
 	$(call step,failover and restore,chaos/scenario.sh $(ENGINES:%=--engine=%) smoke)
 

@@ -73,29 +73,29 @@ rows:
     run: chaos/test.sh --test live_watched -- --nocapture
   - name: units
     engines: [postgres]
-    needs: [root]
+    needs: [root, micromamba]
     seconds: 150
-    run: chaos/units.sh
+    run: chaos/manual/run.sh test_units.py
   - name: manual/install
     engines: [postgres]
     needs: [root, micromamba]
     seconds: 115
-    run: chaos/manual/run.sh -k 'wrong_output or install or adopt'
+    run: chaos/manual/run.sh test_pages.py -k 'install or adopt'
   - name: manual/operate
     engines: [postgres]
     needs: [root, micromamba]
     seconds: 110
-    run: chaos/manual/run.sh -k 'switchover or haproxy or parameters or add_replica'
+    run: chaos/manual/run.sh test_pages.py -k 'switchover or haproxy or parameters or add_replica'
   - name: manual/backup
     engines: [postgres]
     needs: [root, micromamba]
     seconds: 205
-    run: chaos/manual/run.sh -k 'backups or partial or pitr'
+    run: chaos/manual/run.sh test_pages.py -k 'backups or partial or pitr'
   - name: manual/upgrade
     engines: [postgres]
     needs: [root, micromamba]
     seconds: 285
-    run: chaos/manual/run.sh -k 'major_upgrade'
+    run: chaos/manual/run.sh test_pages.py -k 'major_upgrade'
 
   # Security
   - name: connection-flood
@@ -135,12 +135,12 @@ rows:
     engines: [postgres]
     needs: [root]
     seconds: 120
-    run: MEMBERS=2 chaos/upgrade-data.sh
+    run: chaos/data/run.sh $ENGINE test_upgrade.py -k stopped
   - name: upgrade-data/running
     engines: [postgres]
     needs: [root]
     seconds: 180
-    run: MEMBERS=2 chaos/upgrade-data.sh --running
+    run: chaos/data/run.sh $ENGINE test_upgrade.py -k running
 
   # Backup and restore
   - name: archive
@@ -279,44 +279,49 @@ rows:
     needs: [nodes]
     seconds: 360
     run: chaos/kube/test-nodes.sh database $ENGINE
+  - name: kube-install/manual
+    engines: [postgres]
+    needs: [nodes, micromamba]
+    seconds: 300
+    run: chaos/pods/run.sh test_manual.py
   - name: kube-apps
     needs: [nodes]
     seconds: 540
     run: chaos/kube/test-nodes.sh apps $ENGINE
   - name: kube-keys
-    needs: [nodes]
+    needs: [nodes, micromamba]
     seconds: 660
-    run: chaos/kube/rotate.sh --engine $ENGINE
+    run: chaos/pods/run.sh test_rotation.py --engine $ENGINE
   - name: kube-backups
     needs: [nodes, micromamba]
     seconds: 720
-    run: chaos/kube/test-backups.sh --engine $ENGINE
+    run: chaos/pods/run.sh test_adoption.py --engine $ENGINE
   - name: kube-restore
     needs: [nodes, micromamba]
     seconds: 360
-    run: chaos/kube/test-restore.sh --engine $ENGINE
+    run: chaos/pods/run.sh test_restore.py --engine $ENGINE
   - name: kube-move-in
     needs: [nodes, micromamba]
     seconds: 420
-    run: chaos/kube/test-move-in.sh --engine $ENGINE
+    run: chaos/pods/run.sh test_migration.py --engine $ENGINE
   - name: kube-objects
     needs: [nodes, micromamba]
     seconds: 780
-    run: chaos/kube/test-objects.sh --engine $ENGINE
+    run: chaos/pods/run.sh test_api.py --engine $ENGINE
   - name: kube-days
     needs: [nodes, micromamba]
     seconds: 780
-    run: chaos/kube/test-days.sh --engine $ENGINE
+    run: chaos/pods/run.sh test_obstacles.py --engine $ENGINE
   - name: kube-growth
     needs: [nodes, micromamba]
     seconds: 780
-    run: chaos/kube/test-growth.sh --engine $ENGINE
+    run: chaos/pods/run.sh test_growth.py --engine $ENGINE
   - name: kube-snapshots
     needs: [nodes, micromamba]
     seconds: 780
-    run: chaos/kube/test-snapshots.sh --engine $ENGINE
+    run: chaos/pods/run.sh test_snapshots.py --engine $ENGINE
   - name: kube-upgrade
     engines: [postgres]
     needs: [nodes, micromamba]
     seconds: 780
-    run: chaos/kube/test-upgrade.sh
+    run: chaos/pods/run.sh test_upgrade.py

@@ -3,7 +3,8 @@
 from dataclasses import dataclass
 from pathlib import Path
 
-from machine import ENGINE, PASSWORD, POSTGRES, Install, run
+from commands import run
+from machine import ENGINE, PASSWORD, POSTGRES, Install
 
 SUPERUSER = "postgres" if POSTGRES else "root"
 _ENV = {"PGPASSWORD": PASSWORD, "MYSQL_PWD": PASSWORD, "PGCONNECT_TIMEOUT": "10", "LC_ALL": "C.UTF-8"}

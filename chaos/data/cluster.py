@@ -7,12 +7,11 @@ from pathlib import Path
 from typing import Any
 
 from client import Client
-from machine import ENGINE, USER, WORK, Install, directory, free_port, run, wait_for
+from commands import TIMING, run, wait_for
+from machine import ENGINE, USER, WORK, Install, directory, free_port
 
 PROGRAMS = Path(os.environ["REGENT_BIN"]).parent
 SECRET = str(WORK / "password")
-# These tests are about data, so no failover may come of a busy machine.
-TIMING = {"lease_ms": 9000, "rpc_timeout_ms": 900, "stop_budget_ms": 2250, "kill_budget_ms": 900, "health_budget_ms": 4500}
 
 
 class Member:

@@ -5,16 +5,8 @@ from cluster import Cluster
 from machine import ENGINE, POSTGRES, SEED, VERSION, WORK
 
 
-def pytest_configure(config):
-    config.addinivalue_line("markers", "engines(*names): the engines that have what the test is about")
-
-
 def pytest_report_header():
     return f"{ENGINE} {VERSION}, seed {SEED}, files in {WORK}"
-
-
-def pytest_collection_modifyitems(items):
-    items[:] = [item for item in items if all(ENGINE in mark.args for mark in item.iter_markers("engines"))]
 
 
 @pytest.hookimpl(wrapper=True)

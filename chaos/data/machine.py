@@ -4,16 +4,11 @@ import functools
 import os
 import shutil
 import socket
-import subprocess
 import tempfile
-import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
-T = TypeVar("T")
+from commands import CHAOS, Failed, run
 
-CHAOS = Path(__file__).parent.parent
 ENGINE = os.environ["ENGINE"]
 SEED = int(os.environ["SEED"])
 POSTGRES = ENGINE == "postgres"
@@ -30,33 +25,6 @@ WORK.chmod(0o755)
 os.environ.pop("TMPDIR", None)
 (WORK / "password").write_text(PASSWORD)
 _claims: list[socket.socket] = []
-
-
-class Failed(Exception):
-    """A command ended with an error. The message is its output."""
-
-
-def run(*command: str | Path, stdin: str = "", env: dict[str, str] | None = None, quiet: bool = False) -> str:
-    """Returns the output, which `quiet` limits to stdout."""
-    data = stdin.encode(errors="surrogateescape")
-    done = subprocess.run(command, input=data, capture_output=True, timeout=1800, env=os.environ | (env or {}))
-    out, err = (text.decode(errors="surrogateescape") for text in (done.stdout, done.stderr))
-    if done.returncode != 0:
-        raise Failed(out[-3000:] + err[-3000:])
-    return out if quiet else out + err
-
-
-def wait_for(what: str, attempt: Callable[[], T], seconds: int = 240, pause: float = 0.5) -> T:
-    """Repeats `attempt` until it returns something true."""
-    deadline, last = time.monotonic() + seconds, ""
-    while time.monotonic() < deadline:
-        try:
-            if result := attempt():
-                return result
-        except Failed as failure:
-            last = str(failure)
-        time.sleep(pause)
-    raise TimeoutError(f"waited {seconds} s for {what}: {last}")
 
 
 def directory(parent: Path = WORK, name: str = "") -> Path:

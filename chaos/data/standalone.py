@@ -5,7 +5,8 @@ import subprocess
 
 from client import Client
 from cluster import SECRET
-from machine import ENGINE, PASSWORD, POSTGRES, Install, directory, free_port, run, wait_for
+from commands import run, wait_for
+from machine import ENGINE, PASSWORD, POSTGRES, Install, directory, free_port
 
 
 class Standalone:

@@ -6,8 +6,9 @@ from pathlib import Path
 import generate
 import pytest
 from cluster import Cluster
+from commands import Failed, run
 from judge import assert_same, contents
-from machine import ENGINE, POSTGRES, WORK, Failed, run
+from machine import ENGINE, POSTGRES, WORK
 
 postgres = pytest.mark.engines("postgres")
 family = pytest.mark.engines("mysql", "mariadb")

@@ -5,8 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from cluster import Cluster
+from commands import Failed, wait_for
 from judge import assert_same, contents
-from machine import ENGINE, POSTGRES, Failed, wait_for
+from machine import ENGINE, POSTGRES
 
 postgres = pytest.mark.engines("postgres")
 mariadb = pytest.mark.engines("mariadb")

@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 from cluster import Cluster
+from commands import Failed
 from judge import assert_same, contents, rows
-from machine import ENGINE, PASSWORD, POSTGRES, WORK, Failed, directory
+from machine import ENGINE, PASSWORD, POSTGRES, WORK, directory
 
 postgres = pytest.mark.engines("postgres")
 family = pytest.mark.engines("mysql", "mariadb")

@@ -8,8 +8,9 @@ import generate
 import pytest
 from client import Client
 from cluster import Cluster
+from commands import Failed, wait_for
 from judge import assert_same, contents, rows
-from machine import ENGINE, PASSWORD, POSTGRES, VERSION, VERSIONS, Failed, Install, wait_for
+from machine import ENGINE, PASSWORD, POSTGRES, VERSION, VERSIONS, Install
 from standalone import Standalone
 
 OLDER, NEWER = VERSIONS[0], VERSIONS[-1]

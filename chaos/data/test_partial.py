@@ -7,8 +7,9 @@ import generate
 import pytest
 from client import quoted
 from cluster import Cluster
+from commands import Failed, wait_for
 from judge import assert_same, contents, rows
-from machine import POSTGRES, WORK, Failed, wait_for
+from machine import POSTGRES, WORK
 
 COPY = "public_restored" if POSTGRES else "gen_restored"
 HOME = "--as=public" if POSTGRES else "--as=gen"

@@ -8,8 +8,9 @@ from types import SimpleNamespace
 import generate
 import pytest
 from cluster import Cluster
+from commands import Failed, wait_for
 from judge import assert_same, contents, rows
-from machine import POSTGRES, Failed, wait_for
+from machine import POSTGRES
 
 
 @pytest.fixture(scope="module")

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import generate
 from cluster import PROGRAMS, Cluster
+from commands import CHAOS, run
 from judge import assert_same, contents, rows
-from machine import CHAOS, run
 
 
 def assert_restores(cluster, names, programs):

@@ -1,4 +1,4 @@
-# Provisions machines that each run their own systemd, for chaos/units.sh and chaos/manual/run.sh. Source this file.
+# Provisions machines that each run their own systemd. Source this file.
 # The machines are namespaces, so their processes, network and mounts end with the calling script.
 # shellcheck shell=bash source=/dev/null
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -96,5 +96,5 @@ BOOT
   ip link add "v$machine" type veth peer name eth0 netns "$pid"
   ip link set "v$machine" master wire up
   nsenter --target "$pid" --net sh -c "ip link set lo up; ip address add $(address "$machine")/24 dev eth0; ip link set eth0 up"
-  wait_for "$work/waited" 60 "systemd on m$machine" on "$machine" systemctl is-active --quiet sysinit.target
+  wait_for 60 "systemd on m$machine" "$home/console" on "$machine" systemctl is-active --quiet sysinit.target
 }

@@ -4,7 +4,7 @@
 #   chaos/manual/run.sh [--programs DIRECTORY] [PYTEST-ARGUMENT…]      chaos/manual/run.sh -k haproxy -s
 #   chaos/manual/run.sh [--programs DIRECTORY] --shell                 keeps the machines up: run `pytest -k PAGE` in that shell
 #
-# DIRECTORY holds `regent` and `regentctl` (default: target/debug). page.py describes the markers in the pages.
+# DIRECTORY holds `regent` and `regentctl` (default: target/debug). ../blackbox/page.py describes the markers in the pages.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR source=machines.sh
 . "$(dirname "$0")/machines.sh"
@@ -21,7 +21,6 @@ if [ -z "${REGENT_MACHINES:-}" ]; then
 fi
 isolate "$programs" "$@"
 root=$postgres18:$root
-look() { tail -n 20 "$work"/m*/console "$work/s3/log" >&2 || true; }
 
 mkdir "$work/s3" "$work/hosts"
 echo '{"identities":[{"name":"regent","credentials":[{"accessKey":"regent","secretKey":"only-for-tests"}],"actions":["Admin"]}]}' \
@@ -55,8 +54,8 @@ for machine in 1 2 3 4; do
 done
 
 create_bucket() { timeout 10 weed shell -master="$(address 254):9333" <<<'s3.bucket.create -name backups' | grep 'created bucket'; }
-wait_for "$work/waited" 120 'the S3 bucket' create_bucket
+wait_for 120 'the S3 bucket' "$work/s3/log" create_bucket
 
 cd "$repo/chaos/manual"
-export PYTHONDONTWRITEBYTECODE=1 PYTEST_ADDOPTS='-p no:cacheprovider -v --tb=short --exitfirst'
+export PYTHONDONTWRITEBYTECODE=1 PYTEST_ADDOPTS=--exitfirst
 if [ "${1:-}" = --shell ]; then bash; else pytest "$@"; fi

@@ -3,9 +3,9 @@
 import re
 
 import pytest
-from page import Page, execute, matches, run
+from hosts import CREATE_ORDERS, ORDERS, PREPARE_HOSTS, orders, promote_m1, psql, sql, succeeds, wait_for_members
+from page import Page, run
 
-PREPARE_HOSTS = ("Create certificates and passwords", "Copy the files", "Write the configuration", "Set up the services")
 ENABLE_BACKUPS = ("Configure the repository", "Start the archiver", "Check")
 S3 = {
     "YOUR_ACCESS_KEY": "regent",
@@ -13,42 +13,6 @@ S3 = {
     "https://s3.eu-central-1.amazonaws.com": "http://10.0.0.254:8333",
 }
 EXAMPLE_TIME = "2026-11-21 10:59:59+01"
-CREATE_ORDERS = "DROP TABLE IF EXISTS orders; CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id"
-ORDERS = list(range(1, 1001))
-
-
-def psql(query: str, member: int = 1, port: int = 6001) -> str:
-    return f'PGPASSWORD=$(cat /etc/regent/app) psql -h 10.0.0.{member} -p {port} -U app -Atqc "{query}"'
-
-
-def sql(query: str, member: int = 1, port: int = 6001) -> str:
-    return run("db1", psql(query, member, port))
-
-
-def orders(member: int = 1, port: int = 6001, table: str = "orders") -> list[int]:
-    result = execute("db1", psql(f"SELECT id FROM {table} ORDER BY id", member, port))
-    assert result.returncode == 0, result.stdout
-    return [int(line) for line in result.stdout.split()]
-
-
-def succeeds(host: str, script: str) -> bool:
-    return execute(host, script).returncode == 0
-
-
-def wait_for_members() -> None:
-    run("db1", "for id in 1 2 3; do curl -fso /dev/null http://10.0.0.$id:8008/read-only-sync; done", poll=True)
-
-
-def promote_m1() -> None:
-    wait_for_members()
-    run("db1", "curl -fso /dev/null http://10.0.0.1:8008/primary || regentctl switchover --to m1 --yes")
-    wait_for_members()
-
-
-@pytest.fixture
-def empty_hosts() -> None:
-    if succeeds("db1", "test -d /etc/regent"):
-        Page("start/linux").paste("Rollback")
 
 
 @pytest.fixture
@@ -74,12 +38,6 @@ def before_damage(backups: None) -> dict[str, str]:
     sql("DELETE FROM orders WHERE id > 1")
     run("db1", f"regentctl restore --at '{target}' --dry-run", poll=True)
     return {EXAMPLE_TIME: target}
-
-
-def test_wrong_output_is_rejected() -> None:
-    assert matches("m1 … 17\nm2", "header\nm1   primary  17\nm2")
-    for wrong in ("m1 primary 18\nm2", "m1 primary 170\nm2", "m2\nm1 primary 17", "m1 primary 17", ""):
-        assert not matches("m1 … 17\nm2", wrong)
 
 
 def test_install(empty_hosts: None) -> None:

@@ -3,7 +3,6 @@
 mod reruns;
 mod rotation;
 mod scenarios;
-mod shell;
 
 use std::fs;
 use std::process::Command;

@@ -97,3 +97,14 @@ fn every_scenario_script_is_in_the_table() {
         }
     }
 }
+
+#[test]
+fn every_pytest_scenario_is_in_the_table() {
+    let commands = commands();
+    for suite in ["data", "manual", "pods"] {
+        for (name, _) in files(suite, ".py").into_iter().filter(|(name, _)| name.starts_with("test_")) {
+            let wanted = [format!("chaos/{suite}/run.sh"), format!("{name}.py")];
+            assert!(commands.iter().any(|words| wanted.iter().all(|word| words.contains(word))), "no row runs {wanted:?}");
+        }
+    }
+}

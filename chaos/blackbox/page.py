@@ -1,6 +1,6 @@
-"""Executes the `sh` blocks of a manual page on the machines that run.sh boots.
+"""Executes the `sh` blocks of a manual page on the machines that chaos/manual/run.sh boots.
 
-A comment on the line before a block names its hosts:
+A comment on the line before a block names its hosts. The host `local` is the checkout on this machine.
 
     <!-- run: db1 db2 -->    runs once on each host, in this order
     <!-- poll: db1 -->       repeats until it succeeds, where the page tells the reader to repeat it
@@ -25,12 +25,19 @@ HEADING_OR_BLOCK = re.compile(
 )
 
 
+def init_pid(host: str) -> int:
+    return int(Path(os.environ["REGENT_MACHINES"], "hosts", host, "pid").read_text())
+
+
 def execute(host: str, script: str) -> subprocess.CompletedProcess[str]:
-    pid = Path(os.environ["REGENT_MACHINES"], "hosts", host, "pid").read_text().strip()
-    enter = ["nsenter", "--target", pid, "--all", "--root", "--wd", "timeout", str(DEADLINE_SECONDS)]
+    command, env = ["timeout", str(DEADLINE_SECONDS), "bash", "-euo", "pipefail", "-c", script], None
+    if host != "local":
+        command = ["nsenter", "--target", str(init_pid(host)), "--all", "--root", "--wd", "env", "--chdir=/root", *command]
+        env = {"PATH": "/usr/sbin:/usr/bin", "HOME": "/root"}
     return subprocess.run(
-        [*enter, "bash", "-euo", "pipefail", "-c", f"cd\n{script}"],
-        env={"PATH": "/usr/sbin:/usr/bin", "HOME": "/root"},
+        command,
+        env=env,
+        cwd=DOCS.parent,
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

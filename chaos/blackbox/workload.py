@@ -1,0 +1,109 @@
+"""Background load through the engines' own clients, and the check that no acknowledged row is lost."""
+
+import itertools
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from commands import Failed, step, wait_for
+
+Command = Sequence[str | Path]
+
+
+@contextmanager
+def repeating(action: Callable[[], object], pause: Callable[[], float]) -> Iterator[None]:
+    """Repeats `action` in the background, after each pause. An exception in it fails the block."""
+    stop = threading.Event()
+
+    def repeat() -> None:
+        while not stop.wait(pause()):
+            action()
+
+    with ThreadPoolExecutor(1) as pool:
+        outcome = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            stop.set()
+            outcome.result()
+
+
+class Session:
+    """Sends statements to a client process, and starts another client when one ends."""
+
+    def __init__(self, client: Callable[[], Command], statements: Iterator[str], pause: float) -> None:
+        self.client, self.statements, self.pause = client, statements, pause
+        self.answers: list[tuple[str, float]] = []
+        self._stop = threading.Event()
+        self._process: subprocess.Popen[bytes] | None = None
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        with repeating(self._connect, lambda: 0.05):
+            try:
+                self.wait_for_progress()
+                yield
+            finally:
+                self._stop.set()
+                if self._process:
+                    self._process.kill()
+
+    def wait_for_progress(self) -> None:
+        before = len(self.answers)
+        wait_for("an answer to the background session", lambda: len(self.answers) > before, 180, pause=0.05)
+
+    def _connect(self) -> None:
+        """Each statement must print one line, and the client must end at the first error."""
+        pipe = subprocess.PIPE
+        with (
+            suppress(Failed, BrokenPipeError),
+            subprocess.Popen(self.client(), stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, bufsize=0) as process,
+        ):
+            self._process = process
+            assert process.stdin and process.stdout
+            while not self._stop.wait(self.pause):
+                process.stdin.write(f"{next(self.statements)}\n".encode())
+                line = process.stdout.readline()
+                if not line.endswith(b"\n"):
+                    break
+                self.answers.append((line.decode().strip(), time.monotonic()))
+            process.kill()
+
+
+class Writer(Session):
+    """Inserts 1, 2, 3… into the table `written`, up to 50 rows a second."""
+
+    TABLE = "CREATE TABLE written (n int PRIMARY KEY)"
+
+    def __init__(self, client: Callable[[], Command]) -> None:
+        super().__init__(client, (f"INSERT INTO written (n) VALUES ({n}); SELECT {n};" for n in itertools.count(1)), 0.02)
+        self._reported = 0
+
+    def report_gap(self, done: str) -> None:
+        """Waits for one more row, and prints the longest time without an acknowledgement since the last report."""
+        self.wait_for_progress()
+        times = [at for _, at in self.answers[self._reported :]]
+        self._reported += len(times) - 1
+        step(f"{done}: longest write gap {max(b - a for a, b in itertools.pairwise(times)):.2f} s")
+
+    def check(self, sql: Callable[[str], str]) -> None:
+        acknowledged = {row for row, _ in self.answers}
+        assert acknowledged, "no write was acknowledged, so nothing can be checked"
+        lost = acknowledged - set(sql("SELECT n FROM written").split())
+        assert not lost, f"{len(lost)} of {len(acknowledged)} acknowledged rows are lost"
+        step(f"{len(acknowledged)} rows acknowledged, none lost")
+
+
+@contextmanager
+def writing(client: Callable[[], Command], sql: Callable[[str], str]) -> Iterator[Writer]:
+    """Runs a writer, and checks its rows however the block ends, so that a timeout cannot hide a loss."""
+    writer = Writer(client)
+    try:
+        with writer.running():
+            yield writer
+    finally:
+        writer.check(sql)

@@ -1,0 +1,35 @@
+"""The example cluster of the manual."""
+
+from page import execute, run
+
+PREPARE_HOSTS = ("Create certificates and passwords", "Copy the files", "Write the configuration", "Set up the services")
+CREATE_ORDERS = "DROP TABLE IF EXISTS orders; CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id"
+ORDERS = list(range(1, 1001))
+
+
+def psql(query: str, member: int = 1, port: int = 6001) -> str:
+    return f'PGPASSWORD=$(cat /etc/regent/app) psql -h 10.0.0.{member} -p {port} -U app -Atqc "{query}"'
+
+
+def sql(query: str, member: int = 1, port: int = 6001) -> str:
+    return run("db2", psql(query, member, port))
+
+
+def orders(member: int = 1, port: int = 6001, table: str = "orders") -> list[int]:
+    result = execute("db2", psql(f"SELECT id FROM {table} ORDER BY id", member, port))
+    assert result.returncode == 0, result.stdout
+    return [int(line) for line in result.stdout.split()]
+
+
+def succeeds(host: str, script: str) -> bool:
+    return execute(host, script).returncode == 0
+
+
+def wait_for_members() -> None:
+    run("db1", "for id in 1 2 3; do curl -fso /dev/null http://10.0.0.$id:8008/read-only-sync; done", poll=True)
+
+
+def promote_m1() -> None:
+    wait_for_members()
+    run("db1", "curl -fso /dev/null http://10.0.0.1:8008/primary || regentctl switchover --to m1 --yes")
+    wait_for_members()

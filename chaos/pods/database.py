@@ -1,0 +1,91 @@
+"""A Database resource."""
+
+import json
+import random
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from commands import CHAOS, TIMING, Failed, error_of, run, wait_for
+from kubernetes import ENGINE, kill_database_controller
+from statefulset import SERVER_PORT, Login, StatefulSet
+from workload import Writer, repeating, writing
+
+API = "regent.dev/v1alpha1"
+SPEC = {
+    "engine": ENGINE,
+    "storage": "1Gi",
+    "cpu": "200m",
+    "memory": "1Gi",
+    "pod": {"metadata": {"annotations": {"regent.dev/settings": json.dumps(TIMING)}}},
+}
+
+
+class Database(StatefulSet):
+    @property
+    def resource(self) -> str:
+        return f"database/{self.name}"
+
+    def create(self, *options: str, **spec: object) -> "Database":
+        self.namespace.apply(API, "Database", self.name, *options, spec=SPEC | {"protected": False} | spec)
+        return self
+
+    def change(self, **spec: object) -> None:
+        self.namespace.patch(self.resource, spec=spec)
+
+    def annotate(self, annotation: str) -> None:
+        self.namespace.kubectl("annotate", self.resource, "--overwrite", f"regent.dev/{annotation}")
+
+    def delete(self) -> None:
+        self.namespace.kubectl("delete", self.resource, "--timeout=60s")
+
+    def login(self, account: str = "owner") -> Login:
+        secret = self.namespace.secret(f"{self.name}-{account}")
+        return Login(secret["user"], secret["password"])
+
+    def pods(self) -> list[dict[str, Any]]:
+        return list(self.namespace.get("pods", f"--selector=regent.dev/cluster={self.name}")["items"])
+
+    def pod(self) -> str:
+        """A running pod, and a ready one if there is any."""
+        running = [pod for pod in self.pods() if pod["status"]["phase"] == "Running"]
+        if not running:
+            raise Failed(f"no pod of {self.name} runs")
+        return str(max(running, key=lambda pod: is_true(pod["status"], "Ready"))["metadata"]["name"])
+
+    def status(self) -> dict[str, Any]:
+        return dict(self.namespace.get(self.resource).get("status", {}))
+
+    def wait_for_status(self, seconds: int = 240, **patterns: str) -> None:
+        """Waits until each field matches its pattern. `passwords_says` is the field `passwords.says`."""
+
+        def is_reached() -> bool:
+            status = self.status()
+            return all(re.search(pattern, _field(status, path)) for path, pattern in patterns.items())
+
+        wait_for(f"the status {patterns}", is_reached, seconds, pause=1)
+
+    def wait_for_condition(self, name: str, seconds: int = 240) -> None:
+        wait_for(f"the condition {name}", lambda: is_true(self.status(), name), seconds, pause=1)
+
+    @contextmanager
+    def under_stress(self) -> Iterator[Writer]:
+        """Writes through the primary Service, with the Secret's current password, while the controller keeps being killed."""
+        root = run(CHAOS / "rootfs/build.sh", ENGINE, quiet=True).strip()
+        address = self.namespace.field(f"service/{self.name}-primary", ".spec.clusterIP")
+        # A new controller waits 15 s for the Lease. Killed more often, none would ever work.
+        with (
+            writing(lambda: ["chroot", root, *self.login("app").client(SERVER_PORT, address)], self.sql) as writer,
+            repeating(lambda: error_of(kill_database_controller), lambda: random.uniform(20, 45)),
+        ):
+            yield writer
+
+
+def is_true(status: dict[str, Any], condition: str) -> bool:
+    return any(found["type"] == condition and found["status"] == "True" for found in status.get("conditions", []))
+
+
+def _field(status: dict[str, Any], path: str) -> str:
+    parent, _, name = path.rpartition("_")
+    return str(((status.get(parent) or {}) if parent else status).get(name, ""))
