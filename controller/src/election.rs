@@ -111,7 +111,7 @@ impl Election {
         if leads.send_replace(false)
             && let Err(error) = self.give_back().await
         {
-            tracing::info!(%error, "the Lease was not given back: the next leader waits it out");
+            tracing::info!(%error, "cannot release the Lease: the next leader waits until it expires");
         }
     }
 

@@ -76,7 +76,7 @@ impl Events {
     /// Tells it, unless too many wait.
     pub fn tell(&self, regarding: ObjectReference, note: Note) {
         if self.sender.try_send((regarding, note)).is_err() {
-            tracing::warn!("an Event was dropped: too many wait");
+            tracing::warn!("Event dropped: the queue is full");
         }
     }
 }
@@ -88,8 +88,8 @@ async fn send(recorder: Recorder, mut receiver: mpsc::Receiver<(ObjectReference,
         let event = Event { type_: kind, reason: note.reason, note: Some(text), action: note.action, secondary: None };
         match timeout(CALL_TIMEOUT, recorder.publish(&event, &regarding)).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, reason = event.reason, "an Event was not taken"),
-            Err(_) => tracing::warn!(reason = event.reason, "an Event was not taken in time"),
+            Ok(Err(error)) => tracing::warn!(%error, reason = event.reason, "cannot record an Event"),
+            Err(_) => tracing::warn!(reason = event.reason, "timed out recording an Event"),
         }
     }
 }

@@ -119,7 +119,7 @@ impl Port {
         }
         drop(self.listener);
         if timeout(STOP_TIMEOUT, graceful.shutdown()).await.is_err() {
-            tracing::warn!("requests did not end in time");
+            tracing::warn!("requests did not finish in time");
         }
     }
 }
@@ -144,7 +144,7 @@ where
     let service = service_fn(move |request| {
         let service = Arc::clone(&service);
         async move {
-            let late = || reply(StatusCode::GATEWAY_TIMEOUT, "text/plain", "not done in time");
+            let late = || reply(StatusCode::GATEWAY_TIMEOUT, "text/plain", "timed out");
             Ok::<_, Infallible>(timeout(REQUEST_TIMEOUT, service.answer(request)).await.unwrap_or_else(|_| late()))
         }
     });
@@ -155,6 +155,6 @@ where
     match timeout(LIFE, watcher.watch(served)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "connection ended"),
-        Err(_) => tracing::debug!("connection was ended after {LIFE:?}"),
+        Err(_) => tracing::debug!("connection closed after {LIFE:?}"),
     }
 }

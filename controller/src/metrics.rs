@@ -40,9 +40,9 @@ impl Metrics {
             serving,
             expiry: Gauge::new(
                 "regent_controller_certificate_expiry_timestamp_seconds",
-                "When the webhook's serving certificate ends, seconds since 1970.",
+                "Expiry of the webhook's serving certificate, seconds since 1970.",
             )?,
-            leader: IntGauge::new("regent_controller_is_leader", "1 on the replica that keeps the clusters' objects.")?,
+            leader: IntGauge::new("regent_controller_is_leader", "1 on the replica that reconciles the clusters' objects.")?,
             injections: counter("regent_controller_injections_total", "Pods seen by the webhook, by result.", "result")?,
             reconcile_errors: counter("regent_controller_reconcile_errors_total", "Failed rounds, by object.", "object")?,
             janitor: counter("regent_controller_janitor_total", "Primary slices emptied, by reason.", "reason")?,
@@ -50,7 +50,7 @@ impl Metrics {
                 Opts::new("regent_controller_policy_in_force", "1 while the admission policy refuses older epochs."),
                 &["policy"],
             )?,
-            sweep_age: Gauge::new("regent_controller_sweep_age_seconds", "Seconds since all StatefulSets were last looked at.")?,
+            sweep_age: Gauge::new("regent_controller_sweep_age_seconds", "Seconds since all StatefulSets were last reconciled.")?,
         };
         for result in ["injected", "skipped", "refused"] {
             metrics.injections.with_label_values(&[result]);

@@ -56,7 +56,8 @@ pub struct ClusterName(String);
 /// A text that cannot name a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "'{0}' cannot name a cluster: use at most 48 lower-case letters, digits and '-', a letter first, in the label regent.dev/cluster"
+    "'{0}' is not a valid cluster name: use at most 48 lower-case letters, digits and '-', starting with a letter, in the \
+     label regent.dev/cluster"
 )]
 pub struct BadClusterName(pub String);
 

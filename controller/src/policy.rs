@@ -44,13 +44,13 @@ pub async fn watch(client: Client, metrics: Arc<Metrics>, stop: CancellationToke
                         tracing::warn!(
                             policy = name,
                             fault,
-                            "an old agent could take a primary Service back: helm upgrade makes the policy anew"
+                            "a former primary could take a primary Service back: run helm upgrade to recreate the policy"
                         );
                     }
                     metrics.policies.with_label_values(&[name]).set(i64::from(fault.is_none()));
                 }
                 // The figure stays as it was: nothing is known.
-                Err(error) => tracing::warn!(%error, "whether the admission policies are in force is not known"),
+                Err(error) => tracing::warn!(%error, "cannot check whether the admission policies are enforced"),
             }
         }
         tokio::select! {

@@ -89,7 +89,7 @@ impl Rest {
             Ask::Connection(place) => {
                 let account = caller.query.get("account").and_then(Value::as_str).unwrap_or_default();
                 let account = Account::named(account).ok_or_else(|| {
-                    Problem::new(StatusCode::BAD_REQUEST, "there is no such account", "say account=application, owner or reader")
+                    Problem::new(StatusCode::BAD_REQUEST, "there is no such account", "use account=application, owner or reader")
                 })?;
                 let secret = Place { name: account.secret(&place.name), ..place };
                 Ok(json_reply(StatusCode::OK, &connection(&caller.upstream.get(Kind::Secret, &secret).await?)?))
@@ -142,7 +142,7 @@ fn bearer(headers: &HeaderMap) -> Result<HeaderValue, Problem> {
 async fn read(body: Incoming) -> Result<Map<String, Value>, Problem> {
     let body = Limited::new(body, BODY_MAX).collect().await.map_err(|_| {
         let words = format!("the body was cut off or is larger than {} KiB", BODY_MAX >> 10);
-        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, &words, "send what shall be different only")
+        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, &words, "send only the fields to change")
     })?;
     object(&body.to_bytes())
 }
@@ -154,8 +154,8 @@ fn object(bytes: &Bytes) -> Result<Map<String, Value>, Problem> {
     let wrong = |why: String| Problem::new(StatusCode::BAD_REQUEST, &why, "send a JSON object: {\"engine\": \"postgres\"}");
     match serde_json::from_slice(bytes) {
         Ok(Value::Object(body)) => Ok(body),
-        Ok(_) => Err(wrong("the body is JSON, and no object".to_owned())),
-        Err(error) => Err(wrong(format!("the body is no JSON: {error}"))),
+        Ok(_) => Err(wrong("the body is not a JSON object".to_owned())),
+        Err(error) => Err(wrong(format!("the body is not valid JSON: {error}"))),
     }
 }
 
@@ -200,7 +200,7 @@ async fn make(upstream: &Upstream, kind: Kind, place: &Place, spec: Value) -> Re
             if is_within(&spec, &found["spec"]) && ["from", "snapshotClass"].iter().all(is_same) {
                 return Ok((StatusCode::OK, found));
             }
-            let words = format!("{} {}/{} is there already, and is another", kind.as_str(), place.namespace, place.name);
+            let words = format!("{} {}/{} already exists with a different spec", kind.as_str(), place.namespace, place.name);
             Err(Problem::new(StatusCode::CONFLICT, &words, "choose another name, or change it by PATCH"))
         }
         Err(problem) => Err(problem),
@@ -235,7 +235,7 @@ impl Caller {
 
     async fn remove(&self, place: &Place) -> Result<Reply, Problem> {
         self.upstream.delete(Kind::Database, place).await?;
-        let words = "the database ends; its volumes, its Secret and its backups stay";
+        let words = "the database is being deleted; its volumes, its Secret and its backups are retained";
         Ok(json_reply(StatusCode::ACCEPTED, &json!({ "message": words })))
     }
 
@@ -280,7 +280,11 @@ impl Caller {
         let keep = body.get("keep").map_or("24h", |keep| keep.as_str().unwrap_or_default());
         let good = !keep.is_empty() && keep.len() <= 20 && keep.bytes().all(|byte| byte.is_ascii_alphanumeric());
         if !good {
-            return Err(Problem::new(StatusCode::BAD_REQUEST, "`keep` is no time", "say, for example, 24h, or now"));
+            return Err(Problem::new(
+                StatusCode::BAD_REQUEST,
+                "`keep` is not a valid duration",
+                "use a duration such as 24h, or now",
+            ));
         }
         self.wish(place, ASKED, keep, "passwords").await
     }
@@ -290,8 +294,8 @@ impl Caller {
         let to = body.get("to").and_then(Value::as_str).unwrap_or_default();
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b" .:+-".contains(&byte);
         if body.len() != 1 || to.is_empty() || to.len() > 100 || !to.bytes().all(plain) {
-            let words = "the body has no `to`, another field beside it, or signs in it that mean nothing";
-            return Err(Problem::new(StatusCode::BAD_REQUEST, words, "say what you want: {\"to\": …}"));
+            let words = "the body must have only the field `to`, without invalid characters";
+            return Err(Problem::new(StatusCode::BAD_REQUEST, words, "send {\"to\": …}"));
         }
         self.wish(place, annotation, to, told).await
     }
@@ -301,7 +305,7 @@ impl Caller {
         let wish = format!("{what}/{}", self.stamp()?);
         let patch = json!({ "metadata": { "annotations": { annotation: wish } } });
         self.upstream.patch(Kind::Database, place, &patch).await?;
-        let words = format!("asked for: status.{told} of the database says what becomes of it");
+        let words = format!("requested: see status.{told} of the database for the outcome");
         Ok(at(json_reply(StatusCode::ACCEPTED, &json!({ "asked": wish, "message": words })), place, ""))
     }
 
@@ -315,7 +319,7 @@ impl Caller {
             letters && (1..=40).contains(&text.len()) && !text.starts_with('-') && !text.ends_with('-')
         };
         let wrong = || {
-            let words = "Idempotency-Key has other characters than letters, digits and '-', or more than 40";
+            let words = "Idempotency-Key must have at most 40 letters, digits and '-'";
             Problem::new(StatusCode::BAD_REQUEST, words, "send a UUID")
         };
         key.to_str().ok().filter(good).map(str::to_owned).ok_or_else(wrong)

@@ -62,7 +62,7 @@ impl Webhook {
             return reply(StatusCode::PAYLOAD_TOO_LARGE, "text/plain", "the review was cut off or is larger than 4 MiB");
         };
         let Ok(body) = serde_json::from_slice::<Value>(&body.to_bytes()) else {
-            return reply(StatusCode::BAD_REQUEST, "text/plain", "the review is no JSON");
+            return reply(StatusCode::BAD_REQUEST, "text/plain", "the review is not valid JSON");
         };
         match answer(&body, KNOWN, &self.options) {
             Ok(mut answer) => {

@@ -36,10 +36,10 @@ pub enum CertsError {
         source: io::Error,
     },
     /// There is a CA without key, or the other way round.
-    #[error("{} has only one of ca.pem and ca.key: restore the other, or take an empty directory", .0.display())]
+    #[error("{} has only one of ca.pem and ca.key: restore the other, or use an empty directory", .0.display())]
     HalfCa(PathBuf),
     /// The CA cannot be used.
-    #[error("{} is no CA certificate that {} can sign for: {reason}", .ca.display(), .key.display())]
+    #[error("{} is not a CA certificate that {} can sign for: {reason}", .ca.display(), .key.display())]
     BadCa {
         /// The CA.
         ca: PathBuf,
@@ -52,10 +52,10 @@ pub enum CertsError {
     #[error("no certificate: {0}")]
     Malformed(String),
     /// The key is not that of the CA.
-    #[error("the key is not that of the CA that is believed first: use the pair that was made together")]
+    #[error("the key does not belong to the first trusted CA: use a matching certificate and key")]
     OtherKey,
     /// Key or certificate cannot be made.
-    #[error("make a certificate: {0}")]
+    #[error("cannot create a certificate: {0}")]
     Crypto(#[from] rcgen::Error),
 }
 

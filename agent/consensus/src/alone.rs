@@ -49,7 +49,7 @@ pub async fn go_on_alone(
         let last = log.get_log_state().await.map_err(failed)?.last_log_id;
         let vote = log.read_vote().await.map_err(failed)?;
         let (Some(last), Some(vote)) = (last, vote) else {
-            let why = "it belongs to no cluster yet: there is nothing to go on with";
+            let why = "this member belongs to no cluster yet: there is nothing to recover";
             return Err(failed(io::Error::new(io::ErrorKind::NotFound, why)));
         };
         let term = vote.leader_id.term + TERMS;

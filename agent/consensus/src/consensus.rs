@@ -88,7 +88,8 @@ pub enum StartError {
     Timings(#[from] UnsafeTimings),
     /// The certificate is somebody else's.
     #[error(
-        "the certificate names {found}, but the settings say member {id} of cluster '{cluster}': use that member's certificate"
+        "the certificate names {found}, but the configuration is for member {id} of cluster '{cluster}': use that member's \
+         certificate"
     )]
     Certificate {
         /// Whom it names.
@@ -99,7 +100,10 @@ pub enum StartError {
         cluster: String,
     },
     /// The peer port.
-    #[error("listen on {address} for other agents: {source}: end what listens there, or choose a free address by `listen.peer`")]
+    #[error(
+        "cannot listen on {address} for other agents: {source}: stop the process that listens there, or set `listen.peer` to a \
+         free address"
+    )]
     Listen {
         /// Where.
         address: SocketAddr,
@@ -123,7 +127,7 @@ pub enum StartError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// This agent does not lead.
-    #[error("this member does not lead{}", .0.map(|leader| format!(", {leader} does")).unwrap_or_default())]
+    #[error("this member is not the Raft leader{}", .0.map(|leader| format!(", {leader} does")).unwrap_or_default())]
     NotLeader(Option<MemberId>),
     /// No majority answered in time.
     #[error("no majority answered: {0}")]
@@ -317,7 +321,7 @@ impl Consensus {
         };
         match tokio::time::timeout(timeout, round).await {
             Ok(result) => result.map(drop),
-            Err(_) => Err(ReadError::NoQuorum(format!("not within {} ms", timeout.as_millis()))),
+            Err(_) => Err(ReadError::NoQuorum(format!("timed out after {} ms", timeout.as_millis()))),
         }
     }
 
@@ -385,8 +389,8 @@ impl Consensus {
         self.inner.stop_tasks();
         match tokio::time::timeout(SHUTDOWN_MAX, self.inner.raft.shutdown()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "Raft did not end in order"),
-            Err(_) => tracing::warn!("Raft did not end in time"),
+            Ok(Err(error)) => tracing::warn!(%error, "Raft did not shut down cleanly"),
+            Err(_) => tracing::warn!("Raft shutdown timed out"),
         }
         let disk = Arc::clone(&self.inner.disk);
         let closed = tokio::time::timeout(SHUTDOWN_MAX, tokio::task::spawn_blocking(move || disk.close())).await;

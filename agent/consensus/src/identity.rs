@@ -65,8 +65,8 @@ fn yes() -> bool {
 pub enum IdentityError {
     /// It belongs to another member or cluster.
     #[error(
-        "{} belongs to member {} of cluster '{}', but the settings say member {} of cluster '{}': correct the settings, \
-         or give this member its own, empty `directory`",
+        "{} belongs to member {} of cluster '{}', but the configuration is for member {} of cluster '{}': correct the \
+         configuration, or give this member its own, empty `directory`",
         .dir.display(), .found.0, .found.1, .wanted.0, .wanted.1
     )]
     Foreign {
@@ -91,7 +91,8 @@ pub enum IdentityError {
     },
     /// The cluster is not the one that the member knew.
     #[error(
-        "member of cluster {known}, but the log it follows is of cluster {found}: two clusters share a name and a CA; separate them"
+        "member of cluster {known}, but the Raft log it receives belongs to cluster {found}: two clusters share a name and a \
+         CA; separate them"
     )]
     OtherCluster {
         /// Identity that the directory knows.
@@ -184,7 +185,7 @@ impl Newcomer {
 
 fn make(dir: &Path) -> Result<(), IdentityError> {
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.map_err(|source| IdentityError::Io { what: "make the directory", dir: dir.to_owned(), source })
+    made.map_err(|source| IdentityError::Io { what: "create the directory", dir: dir.to_owned(), source })
 }
 
 fn write_durably(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {

@@ -75,7 +75,7 @@ pub enum TlsError {
     #[error("{} is expired or not valid yet: renew it, or set this machine's clock", .0.display())]
     NotValidNow(PathBuf),
     /// The key is of another certificate.
-    #[error("{} is not the key of {}: use the pair that was made together", .key.display(), .cert.display())]
+    #[error("{} is not the key of {}: use a matching certificate and key", .key.display(), .cert.display())]
     WrongKey {
         /// The key.
         key: PathBuf,
@@ -83,7 +83,7 @@ pub enum TlsError {
         cert: PathBuf,
     },
     /// The certificate does not say whose it is.
-    #[error("{} has no name spiffe://regent/<cluster>/<member id>: make it with `regent certs`", .0.display())]
+    #[error("{} has no name spiffe://regent/<cluster>/<member id>: create it with `regent certs`", .0.display())]
     NoName(PathBuf),
     /// After a reload the certificate names somebody else.
     #[error("{} now names {found}, this agent is {own}", .path.display())]
@@ -210,7 +210,8 @@ impl Tls {
     /// In words: the CA was replaced, or the certificate has ended.
     pub fn check_peer(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
         let checked = verify(&self.current().anchors, chain).map_err(|error| error.to_string());
-        checked.map_err(|why| format!("this certificate is not believed any more ({why}): use one of the cluster's present CA"))
+        checked
+            .map_err(|why| format!("this certificate is no longer trusted ({why}): use one signed by the cluster's current CA"))
     }
 
     /// For the API: clients may come without a certificate; one that they show must be of the same CA.
@@ -237,10 +238,10 @@ impl Tls {
     ///
     /// In words: there is no certificate, no name in it, or another cluster's.
     pub fn peer_name(&self, certificates: Option<&[CertificateDer<'_>]>) -> Result<PeerName, String> {
-        let leaf = certificates.and_then(<[_]>::first).ok_or("the peer showed no certificate")?;
+        let leaf = certificates.and_then(<[_]>::first).ok_or("the peer presented no certificate")?;
         let name = PeerName::of(leaf).ok_or("the peer's certificate has no name spiffe://regent/…")?;
         if name.cluster != self.own.cluster {
-            return Err(format!("the peer is {name}, of another cluster than {}", self.own));
+            return Err(format!("the peer is {name}, from another cluster than {}", self.own));
         }
         Ok(name)
     }

@@ -45,7 +45,7 @@ pub struct Access {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApiError {
     /// Somebody wrote in between.
-    #[error("the object was changed by somebody else")]
+    #[error("the object was modified concurrently")]
     Conflict,
     /// No such object.
     #[error("there is no such object")]
@@ -72,7 +72,8 @@ pub enum ApiError {
 pub enum AccessError {
     /// No service account.
     #[error(
-        "no access to the Kubernetes API from here: {0}; the pod needs its service account's token mounted at /var/run/secrets/kubernetes.io/serviceaccount"
+        "no access to the Kubernetes API from here: {0}; the pod needs its service account's token mounted at \
+         /var/run/secrets/kubernetes.io/serviceaccount"
     )]
     InCluster(#[from] kube::config::InClusterError),
     /// The certificates or the token are malformed.
@@ -205,7 +206,7 @@ fn connect(source: &Source, time: Duration) -> Result<Client, AccessError> {
 fn classify(error: kube::Error) -> ApiError {
     let status = match error {
         kube::Error::Api(status) => status,
-        kube::Error::SerdeError(error) => return ApiError::Refused(format!("an answer that is no JSON: {error}")),
+        kube::Error::SerdeError(error) => return ApiError::Refused(format!("the response is not valid JSON: {error}")),
         other => return ApiError::Unreachable(words(&other)),
     };
     match status.code {

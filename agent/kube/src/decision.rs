@@ -47,7 +47,7 @@ pub enum Decision {
 pub fn decide(seen: &Seen, claim: &Claim) -> Decision {
     if !seen.ours {
         let remedy =
-            "it is not labelled app.kubernetes.io/managed-by=regent: delete or rename it, then the controller makes its own";
+            "it is not labelled app.kubernetes.io/managed-by=regent: delete or rename it, and the controller creates its own";
         return Decision::Unusable(remedy.to_owned());
     }
     let epoch = match seen.epoch.as_deref() {
@@ -56,7 +56,8 @@ pub fn decide(seen: &Seen, claim: &Claim) -> Decision {
             Ok(number) => Epoch(number),
             Err(_) => {
                 let problem = format!(
-                    "its annotation regent.dev/epoch is '{text}', which is no number: delete the object, the controller makes it anew"
+                    "its annotation regent.dev/epoch is '{text}', which is not a number: delete the object, and the controller \
+                     recreates it"
                 );
                 return Decision::Unusable(problem);
             }

@@ -199,7 +199,7 @@ impl Sender {
                     tracing::info!(%error, reason = %body["reason"], "An Event was not recorded");
                     return false;
                 }
-                Err(error) => tracing::debug!(%error, "Event waits"),
+                Err(error) => tracing::debug!(%error, "Event delayed"),
             }
             sleep(pause.take()).await;
         }

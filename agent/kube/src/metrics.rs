@@ -28,15 +28,18 @@ impl KubeMetrics {
     /// When one of the names is registered already.
     pub fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
         let buckets = vec![0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 15.0, 60.0, 300.0];
-        let seconds = HistogramOpts::new("regent_publish_seconds", "From writable to the Service's objects naming this pod.");
+        let seconds = HistogramOpts::new(
+            "regent_publish_seconds",
+            "Time from becoming writable until the primary Service points to this pod.",
+        );
         let opts = |name: &str, help: &str| Opts::new(name, help);
         let metrics = Self {
             seconds: Histogram::with_opts(seconds.buckets(buckets))?,
             errors: IntCounterVec::new(opts("regent_publish_errors_total", "Attempts to publish that failed."), &["reason"])?,
             epoch: IntGauge::with_opts(opts("regent_published_epoch", "Newest epoch that this member published."))?,
-            published: IntGaugeVec::new(opts("regent_published", "Whether the Service names this primary."), &[])?,
+            published: IntGaugeVec::new(opts("regent_published", "Whether the Service points to this primary."), &[])?,
             events: IntCounterVec::new(opts("regent_events_total", "Events sent to Kubernetes."), &["result"])?,
-            dropped: IntCounter::with_opts(opts("regent_events_dropped_total", "Events for which there was no room."))?,
+            dropped: IntCounter::with_opts(opts("regent_events_dropped_total", "Events dropped because the queue was full."))?,
         };
         registry.register(Box::new(metrics.seconds.clone()))?;
         registry.register(Box::new(metrics.errors.clone()))?;

@@ -34,7 +34,7 @@ pub enum Repoint {
 
 /// The text names no way to repoint.
 #[derive(Debug, thiserror::Error)]
-#[error("unknown way to repoint '{0}': say endpointSlice, serviceSelector or podLabel")]
+#[error("unknown repoint method '{0}': use endpointSlice, serviceSelector or podLabel")]
 pub struct UnknownRepoint(String);
 
 /// The member's own pod.

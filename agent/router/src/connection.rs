@@ -110,13 +110,13 @@ impl Port {
     pub(crate) async fn take(self: Arc<Self>, client: TcpStream, from: IpAddr, place: Slot, lanes: Arc<Lanes>) {
         let Some(session) = self.reach(client, from, place).await else { return };
         if let Err(error) = session.for_lane().and_then(|session| lanes.carry(session)) {
-            tracing::warn!(%error, "connection lost: nobody can carry it");
+            tracing::warn!(%error, "connection lost: no router thread can relay it");
         }
     }
 
     /// Finds a server for a client and begins their session, or ends the client.
     async fn reach(self: &Arc<Self>, client: TcpStream, from: IpAddr, place: Slot) -> Option<Session<TcpStream>> {
-        let lost = |error: &io::Error| tracing::warn!(%error, "connection lost: it cannot be watched");
+        let lost = |error: &io::Error| tracing::warn!(%error, "connection lost: cannot poll its socket");
         prepare(&client);
         let found = match self.introduction(&client, &place).await {
             Ok(stays) => self.wait_for_server((&client, stays), from, &place).await,

@@ -59,7 +59,7 @@ impl Lane {
             Carrier { poll, arrivals, bell, sessions: Slab::new(), unfinished: BTreeSet::new(), next_review: Instant::now() };
         std::thread::Builder::new().name(format!("router-{number}")).spawn(move || {
             if let Err(error) = carrier.run(&stop) {
-                tracing::error!(%error, "a thread of the router has ended: restart the agent");
+                tracing::error!(%error, "a router thread has exited: restart the agent");
             }
             drop(runs);
         })?;
@@ -135,7 +135,7 @@ impl Carrier {
             match watched {
                 // It may bring bytes along.
                 Ok(()) => _ = self.unfinished.insert(self.sessions.insert(session)),
-                Err(error) => tracing::warn!(%error, "connection lost: it cannot be watched"),
+                Err(error) => tracing::warn!(%error, "connection lost: cannot poll its socket"),
             }
         }
     }

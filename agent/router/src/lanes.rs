@@ -49,7 +49,7 @@ impl Lanes {
             match Lane::start(lanes.len(), self.stop.clone(), self.tasks.token()) {
                 Ok(lane) => lanes.push(lane),
                 Err(error) if lanes.is_empty() => return Err(error),
-                Err(error) => tracing::debug!(%error, "no further thread for the router"),
+                Err(error) => tracing::debug!(%error, "cannot start another router thread"),
             }
         }
         lanes[turn.min(lanes.len() - 1)].carry(session);

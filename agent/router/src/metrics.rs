@@ -81,11 +81,11 @@ impl RouterMetrics {
         Ok(Self {
             open: gauge("regent_router_connections", "Connections forwarded now.")?,
             total: counter("regent_router_connections_total", "Connections accepted.", &["port"])?,
-            held: gauge("regent_router_held_connections", "Connections held now until there is a server for them.")?,
+            held: gauge("regent_router_held_connections", "Connections currently held until a server is available.")?,
             held_total: counter("regent_router_held_connections_total", "Connections that were held.", &["port"])?,
-            queued: gauge("regent_router_queued_connections", "Connections that wait now for their turn to log in.")?,
+            queued: gauge("regent_router_queued_connections", "Connections currently queued to log in.")?,
             refused: counter("regent_router_refused_connections_total", "Connections refused.", &["port", "reason"])?,
-            cut: counter("regent_router_cut_connections_total", "Connections cut because the route changed.", &["port"])?,
+            cut: counter("regent_router_cut_connections_total", "Connections closed because the route changed.", &["port"])?,
             connect_failures: counter(
                 "regent_router_connect_failures_total",
                 "Failed attempts to connect to a server.",

@@ -77,7 +77,7 @@ impl Names {
         };
         let answer = async {
             let told = asked.wait_for(Option::is_some).await.map(|answer| answer.clone());
-            told.ok().flatten().unwrap_or_else(|| Err("the lookup was given up".to_owned()))
+            told.ok().flatten().unwrap_or_else(|| Err("the DNS lookup was cancelled".to_owned()))
         };
         let told = match last {
             None => answer.await,

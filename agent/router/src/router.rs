@@ -52,7 +52,7 @@ pub struct RouterOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum RouterError {
     /// An address is taken or not ours.
-    #[error("open router port {address}: {source}: choose a free address for it in the settings")]
+    #[error("cannot open router port {address}: {source}: choose a free address for it in the configuration")]
     Listen {
         /// Which.
         address: SocketAddr,
@@ -172,7 +172,7 @@ impl Router {
     pub async fn shutdown(self) {
         self.end();
         if tokio::time::timeout(STOP_TIMEOUT, self.tasks.wait()).await.is_err() {
-            tracing::warn!("router tasks did not end in time");
+            tracing::warn!("router tasks did not stop in time");
         }
     }
 

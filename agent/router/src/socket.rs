@@ -35,7 +35,7 @@ pub(crate) fn prepare(stream: &TcpStream) {
 /// Lifts the limit of [`prepare`] for data that nobody acknowledges, or sets it again; see [`crate::user_timeout`].
 pub(crate) fn be_patient(stream: impl AsFd, is_patient: bool) {
     if let Err(error) = sockopt::set_tcp_user_timeout(stream, if is_patient { 0 } else { USER_TIMEOUT_MS }) {
-        tracing::debug!(%error, "the limit for a silent peer is as it was");
+        tracing::debug!(%error, "cannot change TCP_USER_TIMEOUT");
     }
 }
 
@@ -64,6 +64,6 @@ pub(crate) fn mark_reset(stream: &TcpStream) {
 /// Takes that back: what `stream` has not sent when it is closed still goes out.
 pub(crate) fn mark_orderly(stream: impl AsFd) {
     if let Err(error) = sockopt::set_socket_linger(stream, None) {
-        tracing::debug!(%error, "linger not taken back: the peer may see a reset");
+        tracing::debug!(%error, "linger not cleared: the peer may see a reset");
     }
 }

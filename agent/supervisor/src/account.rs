@@ -46,8 +46,9 @@ impl Account {
     pub(crate) fn of_agent(options: &Options) -> Result<Option<Self>, Error> {
         let Some(user) = &options.agent else { return Ok(None) };
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-        let account = Self::parse(user, &read("/etc/passwd"), &read("/etc/group"))
-            .map_err(|_| Error::Options(format!("no user '{user}' for the agent on this machine: make one, or say uid:gid")))?;
+        let account = Self::parse(user, &read("/etc/passwd"), &read("/etc/group")).map_err(|_| {
+            Error::Options(format!("no user '{user}' for the agent on this machine: create it, or specify uid:gid"))
+        })?;
         Ok(Some(account).filter(|account| account.uid != rustix::process::geteuid().as_raw()))
     }
 
@@ -70,7 +71,7 @@ impl Account {
         let (uid, own_gid) = match (entry, number) {
             (Some((_, uid, gid)), _) => (uid, gid),
             (None, Some(uid)) => (uid, uid),
-            (None, None) => return Err(Error::Options(format!("no user '{name}' in the server's /etc/passwd: say uid:gid"))),
+            (None, None) => return Err(Error::Options(format!("no user '{name}' in the server's /etc/passwd: specify uid:gid"))),
         };
         let gid = gid.unwrap_or(own_gid);
         let member = entry.map_or(name, |(entry_name, ..)| entry_name);

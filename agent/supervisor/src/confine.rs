@@ -27,7 +27,7 @@ pub(crate) fn unshare(flags: UnshareFlags) -> rustix::io::Result<()> {
 /// A PID namespace for the next child by a user namespace, in which our user is itself and nobody else exists.
 pub(crate) fn unshare_as_user() -> Result<(), Error> {
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-    unshare(UnshareFlags::NEWUSER | UnshareFlags::NEWPID).map_err(Error::system("make a user namespace"))?;
+    unshare(UnshareFlags::NEWUSER | UnshareFlags::NEWPID).map_err(Error::system("create a user namespace"))?;
     let maps = [("setgroups", "deny".to_owned()), ("uid_map", format!("{uid} {uid} 1")), ("gid_map", format!("{gid} {gid} 1"))];
     for (file, text) in maps {
         fs::write(format!("/proc/self/{file}"), text).map_err(Error::system("map our user into its namespace"))?;
@@ -47,7 +47,7 @@ pub(crate) fn make_world(options: &Options, is_own_namespace: bool, refused: &mu
     };
     match (separate(), &options.root) {
         (Ok(()), _) => {}
-        (Err(error), Some(_)) => return Err(Error::system("make a mount namespace for --root")(error)),
+        (Err(error), Some(_)) => return Err(Error::system("create a mount namespace for --root")(error)),
         (Err(error), None) => {
             refused.push(format!("a mount namespace: {error}"));
             return Ok(());
@@ -65,12 +65,12 @@ pub(crate) fn make_world(options: &Options, is_own_namespace: bool, refused: &mu
 fn fill_root(options: &Options, root: &Path) -> Result<(), Error> {
     for dir in [options.parent(), &options.run_dir] {
         let target = options.outside(dir);
-        fs::create_dir_all(&target).map_err(Error::path("make the mount point", &target))?;
+        fs::create_dir_all(&target).map_err(Error::path("create the mount point", &target))?;
         mount_bind_recursive(dir, &target).map_err(Error::path("bind to", &target))?;
     }
     let at = |name: &str| -> Result<_, Error> {
         let target = root.join(name);
-        fs::create_dir_all(&target).map_err(Error::path("make the mount point", &target))?;
+        fs::create_dir_all(&target).map_err(Error::path("create the mount point", &target))?;
         Ok(target)
     };
     let proc = at("proc")?;

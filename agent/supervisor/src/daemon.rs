@@ -111,7 +111,7 @@ pub(crate) fn run(setup: Setup) -> Result<ExitCode, Error> {
 
 /// A socket that becomes readable when one of these signals comes.
 pub(crate) fn signal_pipe(signals: &[i32]) -> Result<UnixStream, Error> {
-    let (ours, theirs) = UnixStream::pair().map_err(Error::system("make a socket pair"))?;
+    let (ours, theirs) = UnixStream::pair().map_err(Error::system("create a socket pair"))?;
     ours.set_nonblocking(true).map_err(Error::system("make a socket non-blocking"))?;
     for signal in signals {
         let end = theirs.try_clone().map_err(Error::system("copy a descriptor"))?;
@@ -134,11 +134,11 @@ impl Daemon {
         // Pages that are in memory now stay there: the kill must not wait for the disk that hangs.
         let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
         if let Err(error) = rustix::mm::mlockall(flags) {
-            setup.refused.push(format!("memory that is never swapped out (mlockall): {error}"));
+            setup.refused.push(format!("memory locking (mlockall): {error}"));
         }
         let door = Door::open(&setup.options, setup.in_container, setup.has_outer, &mut setup.refused)?;
         for refused in &setup.refused {
-            log.say(&format!("the machine refused {refused}"));
+            log.say(&format!("the operating system refused {refused}"));
         }
         log.say(&format!("listens on {}", setup.options.socket.display()));
         Ok(Self {
@@ -247,7 +247,7 @@ impl Daemon {
     /// Kills what runs and ends the supervisor.
     fn end(&mut self, why: &str) {
         if !self.ending {
-            self.log.say(&format!("ends: {why}"));
+            self.log.say(&format!("exiting: {why}"));
         }
         self.ending = true;
         self.kill_all();
@@ -256,9 +256,9 @@ impl Daemon {
     /// The agent has handed over and gone, or has died: whatever still runs gets some time for one to come back.
     fn end_without_agent(&mut self) {
         if self.is_quiet() && self.job.is_none() {
-            self.end("told to by a signal, the agent has gone, and nothing runs");
+            self.end("signal received, the agent has disconnected, and nothing is running");
         } else if self.lost.elapsed() >= GRACE {
-            self.end("no agent came back to hand over");
+            self.end("no agent reconnected to switch over");
         }
     }
 
@@ -267,13 +267,13 @@ impl Daemon {
         let first = *self.shutdown.get_or_insert_with(Instant::now);
         if self.is_quiet() && self.job.is_none() {
             self.tell(&Event::ShutdownRequested);
-            self.end("told to by a signal, and nothing runs");
+            self.end("signal received, and nothing is running");
         } else if !self.link.as_ref().is_some_and(|link| link.greeted) {
-            self.end("told to by a signal, and there is no agent to hand over");
+            self.end("signal received, and there is no agent to switch over");
         } else if first.elapsed() >= GRACE {
-            self.end("told to by a second signal");
+            self.end("second signal received");
         } else {
-            self.log.say("was told to end by a signal, asks the agent to hand over");
+            self.log.say("received a shutdown signal, asking the agent to switch over");
             self.tell(&Event::ShutdownRequested);
         }
     }
@@ -307,7 +307,7 @@ impl Daemon {
                     self.handle(hello);
                 }
                 Ok(Some(_)) => {
-                    if let Some(words) = self.door.tell("a process without its pass was turned away") {
+                    if let Some(words) = self.door.tell("rejected a process without the agent's token") {
                         self.log.say(&words);
                     }
                 }
@@ -336,7 +336,7 @@ impl Daemon {
     fn drop_link(&mut self, error: &Error) {
         if self.link.take().is_some() {
             self.lost = Instant::now();
-            self.log.say(&format!("drops the agent's connection: {error}"));
+            self.log.say(&format!("closing the agent's connection: {error}"));
         }
     }
 
@@ -374,6 +374,6 @@ fn draw_nonce() -> Result<u64, Error> {
     let path = Path::new("/dev/urandom");
     std::fs::File::open(path)
         .and_then(|mut file| std::io::Read::read_exact(&mut file, &mut bytes))
-        .map_err(Error::path("draw a nonce from", path))?;
+        .map_err(Error::path("read a nonce from", path))?;
     Ok(u64::from_ne_bytes(bytes))
 }

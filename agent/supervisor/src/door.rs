@@ -87,18 +87,18 @@ impl Door {
         match &agent {
             Some(_) if guest.is_some() => {
                 fs::set_permissions(path, fs::Permissions::from_mode(0o660))
-                    .map_err(Error::path("open to the agent's group", path))?;
+                    .map_err(Error::path("grant the agent's group access to", path))?;
             }
             Some(agent) => {
                 std::os::unix::fs::lchown(path, Some(agent.uid), Some(agent.gid))
-                    .map_err(Error::path("give to the agent", path))?;
+                    .map_err(Error::path("make the agent the owner of", path))?;
             }
             None => {}
         }
         let sealed = match sealed.then(|| seal(path)) {
             Some(Ok(listener)) => Some(listener),
             Some(Err(error)) => {
-                refused.push(format!("a name for the agent's socket that nobody can take: {error}"));
+                refused.push(format!("a protected name for the agent's socket: {error}"));
                 None
             }
             None => None,
@@ -107,7 +107,7 @@ impl Door {
         let pass = sealed.is_some().then(|| Pass::draw(path, readers)).and_then(|drawn| match drawn {
             Ok(pass) => Some(pass),
             Err(error) => {
-                refused.push(format!("a pass for the agent: {error}"));
+                refused.push(format!("a token for the agent: {error}"));
                 None
             }
         });
@@ -135,7 +135,7 @@ impl Door {
             return None;
         }
         self.told = Some(Instant::now());
-        Some(format!("lets nobody in but the agent: {objection}"))
+        Some(format!("only the agent may connect: {objection}"))
     }
 
     /// Whether somebody's first words are the agent's. If not, the server's processes may have changed the file: it is written anew.
@@ -152,16 +152,16 @@ impl Door {
     fn objection(&self, stream: &UnixStream, sealed: bool) -> Option<String> {
         let peer = match getsockopt(stream, PeerCredentials) {
             Ok(peer) => peer,
-            Err(error) => return Some(format!("who it was cannot be known: {error}")),
+            Err(error) => return Some(format!("cannot identify the peer: {error}")),
         };
         let wanted = self.guest.unwrap_or_else(|| rustix::process::geteuid().as_raw());
         let by_file = !sealed && (self.guest.is_none() || peer.uid() == 0);
         if peer.uid() != wanted && !by_file {
-            return Some(format!("a process of user {} was turned away", peer.uid()));
+            return Some(format!("rejected a process of user {}", peer.uid()));
         }
         // Whoever lives in another namespace has no number here.
         let ours = peer.pid() > 0 && (self.own_namespace || proc_fs::is_below(peer.pid(), std::process::id()));
-        ours.then(|| format!("process {}, which the server has started, was turned away", peer.pid()))
+        ours.then(|| format!("rejected process {}, which the server started", peer.pid()))
     }
 }
 
@@ -214,7 +214,7 @@ fn listen(path: &Path) -> Result<UnixListener, Error> {
     }
     match fs::symlink_metadata(path) {
         Ok(meta) if !meta.file_type().is_socket() => {
-            return Err(Error::Refused(format!("{} exists and is no socket", path.display())));
+            return Err(Error::Refused(format!("{} exists and is not a socket", path.display())));
         }
         Ok(_) if is_live(path) => {
             return Err(Error::Refused(format!("another supervisor listens on {}", path.display())));

@@ -39,7 +39,7 @@ pub(crate) fn prepare_start(options: &Options, account: Option<&Account>, start:
             }
             if let Err(error) = crate::binlog::note_start(&options.data_dir) {
                 // A full disk must not keep the server from telling what it holds.
-                eprintln!("regent-supervisor: this start is not noted: {error}");
+                eprintln!("regent-supervisor: cannot record this start: {error}");
             }
             crate::relay::mend(&options.data_dir).map(|parts| Done::Mended { parts })
         }
@@ -58,10 +58,10 @@ fn give_up_surplus(options: &Options, start: &Start) -> bool {
         Ok(None) => return false,
         Ok(Some(0)) => {}
         Ok(Some(cut)) => {
-            eprintln!("regent-supervisor: {cut} transactions that nobody acknowledged are given up: unacknowledged.binlog");
+            eprintln!("regent-supervisor: removed {cut} unacknowledged transactions from the binlog: see unacknowledged.binlog");
         }
         // It starts all the same, and is copied anew if it holds too much.
-        Err(error) => eprintln!("regent-supervisor: the end of the binlog stays: {error}"),
+        Err(error) => eprintln!("regent-supervisor: the binlog was not truncated: {error}"),
     }
     true
 }

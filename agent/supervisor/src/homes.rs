@@ -244,11 +244,11 @@ fn move_inside(from: &Path, inside: &Path, files: &[String], owner: &Account) ->
 fn check(server: Server<'_>, Home { dir, files }: &Home) -> Result<(), Error> {
     let meta = match fs::metadata(dir) {
         Ok(meta) if meta.is_dir() => meta,
-        _ => return Err(Error::Refused(format!("{} is no directory: make it, for the server's user", dir.display()))),
+        _ => return Err(Error::Refused(format!("{} is not a directory: create it, owned by the server's user", dir.display()))),
     };
     let is_theirs = meta.uid() == server.owner.0 || (meta.gid() == server.owner.1 && meta.mode() & 0o020 != 0);
     if !is_theirs {
-        return Err(Error::Refused(format!("{} does not belong to the server's user: give it to it (chown)", dir.display())));
+        return Err(Error::Refused(format!("{} does not belong to the server's user: change its owner (chown)", dir.display())));
     }
     let claimed = fs::read_to_string(dir.join(OWNER)).is_ok_and(|text| Path::new(text.trim_end()) == server.data);
     if let Some(name) = names(dir, files)?.first()

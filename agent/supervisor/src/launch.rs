@@ -56,7 +56,7 @@ pub(crate) fn main(args: &[OsString]) -> ExitCode {
 
 fn become_program(spec: &Spec) -> Result<std::convert::Infallible, Error> {
     // A session, and with it a process group, that can be killed as one.
-    rustix::process::setsid().map_err(Error::system("make a session"))?;
+    rustix::process::setsid().map_err(Error::system("create a session"))?;
     if let Some(value) = spec.oom_score_adj {
         std::fs::write("/proc/self/oom_score_adj", value.to_string()).map_err(Error::system("reset oom_score_adj"))?;
     }

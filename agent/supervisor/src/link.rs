@@ -66,7 +66,9 @@ impl Link {
             };
         };
         let line: Vec<u8> = self.input.drain(..=end).collect();
-        serde_json::from_slice(&line).map(Some).map_err(|error| Error::Refused(format!("the agent sent nonsense: {error}")))
+        serde_json::from_slice(&line)
+            .map(Some)
+            .map_err(|error| Error::Refused(format!("the agent sent an invalid request: {error}")))
     }
 
     /// Queues an event and writes what the socket takes.
@@ -77,7 +79,7 @@ impl Link {
         }
         let line = serde_json::to_vec(event).map_err(|error| Error::Refused(format!("write an event: {error}")))?;
         if waiting + line.len() > WAITING_MAX {
-            return Err(Error::Refused("the agent does not read".to_owned()));
+            return Err(Error::Refused("the agent is not reading its connection".to_owned()));
         }
         self.output.drain(..std::mem::take(&mut self.written));
         self.output.extend_from_slice(&line);

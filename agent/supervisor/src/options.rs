@@ -56,10 +56,10 @@ impl Options {
             }
         }
         if self.data_dir.file_name().is_none() || self.data_dir.parent() == Some(Path::new("/")) {
-            return Err(Error::Options("the data directory must lie at least two levels below /".to_owned()));
+            return Err(Error::Options("the data directory must be at least two levels below /".to_owned()));
         }
         if self.command.first().is_none_or(String::is_empty) {
-            return Err(Error::Options("say which server to supervise: regent supervise … -- mysqld …".to_owned()));
+            return Err(Error::Options("specify which server to supervise: regent supervise … -- mysqld …".to_owned()));
         }
         Ok(())
     }

@@ -95,7 +95,8 @@ fn supervise(options: &Options) -> Result<ExitCode, Error> {
     let bound = rustix::process::parent_process_death_signal().is_ok_and(|signal| signal.is_some());
     if let Some(dir) = account.as_ref().filter(|_| !bound).and_then(|server| door::weak_spot(&options.socket, server)) {
         eprintln!(
-            "regent-supervisor: the server's user can replace the agent's socket, for he may change {}: give --socket a directory that only root can change",
+            "regent-supervisor: the server's user can replace the agent's socket, because it can modify {}: put --socket in a \
+             directory that only root can modify",
             dir.display()
         );
     }
@@ -118,7 +119,7 @@ fn supervise(options: &Options) -> Result<ExitCode, Error> {
     let reach = if is_init { Reach::Namespace } else { Reach::Descendants };
     if !is_init {
         let own = Some(rustix::process::getpid());
-        rustix::process::set_child_subreaper(own).map_err(Error::system("become the parent of orphans"))?;
+        rustix::process::set_child_subreaper(own).map_err(Error::system("become a child subreaper"))?;
     }
     let in_container = is_init && !rustix::process::geteuid().is_root();
     if in_container && let Err(error) = rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable) {
@@ -179,7 +180,7 @@ fn make_namespace(account: Option<&Account>) -> Result<(), Error> {
 fn stay_outside(spec: &Inner, lock: File) -> Result<ExitCode, Error> {
     let text = serde_json::to_string(spec).map_err(|error| Error::Options(format!("pass the options on: {error}")))?;
     let mut signals = daemon::signal_pipe(&[signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT])?;
-    let (life, broken_at_death) = std::io::pipe().map_err(Error::system("make a pipe"))?;
+    let (life, broken_at_death) = std::io::pipe().map_err(Error::system("create a pipe"))?;
     let mut command = Command::new("/proc/self/exe");
     command.arg(INNER_COMMAND).arg(text).stdin(lock).stdout(broken_at_death).process_group(0);
     let mut child = command.spawn().map_err(Error::system("start the inner supervisor"))?;

@@ -19,11 +19,11 @@ pub fn arguments(data_dir: &Path, owned: &[String]) -> (Vec<String>, Option<Stri
     let text = match std::fs::read_to_string(data_dir.join(FILE)) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return (Vec::new(), None),
-        Err(error) => return (Vec::new(), Some(format!("the persisted settings do not count: read {FILE}: {error}"))),
+        Err(error) => return (Vec::new(), Some(format!("the persisted settings are ignored: cannot read {FILE}: {error}"))),
     };
     let file = match serde_json::from_str(&text) {
         Ok(file) => file,
-        Err(error) => return (Vec::new(), Some(format!("the persisted settings do not count: {FILE}: {error}"))),
+        Err(error) => return (Vec::new(), Some(format!("the persisted settings are ignored: {FILE}: {error}"))),
     };
     let mut all = Vec::new();
     collect(&file, &mut all);
@@ -34,7 +34,7 @@ pub fn arguments(data_dir: &Path, owned: &[String]) -> (Vec<String>, Option<Stri
     let names: Vec<&str> = ours.iter().map(|(name, _)| *name).collect();
     let said = (!names.is_empty()).then(|| {
         let names = names.join(", ");
-        format!("persisted settings that belong to Regent do not count ({names}): RESET PERSIST removes them")
+        format!("persisted settings that Regent manages are ignored ({names}): RESET PERSIST removes them")
     });
     // Some can be persisted and are no options, or belong to a plugin that has gone.
     (theirs.iter().map(|(name, value)| format!("--loose-{name}={value}")).collect(), said)

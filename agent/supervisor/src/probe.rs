@@ -74,7 +74,7 @@ impl Probe {
     /// Begins one.
     pub(crate) fn ask(&mut self, touch: Touch) -> Result<(), Error> {
         if let Some(since) = self.since {
-            return Err(Error::Refused(format!("the probe before this one has not returned for {:?}", since.elapsed())));
+            return Err(Error::Refused(format!("the previous probe has not returned for {:?}", since.elapsed())));
         }
         self.asks.try_send(touch).map_err(|_| Error::Refused("the probe thread has ended".to_owned()))?;
         self.since = Some(Instant::now());

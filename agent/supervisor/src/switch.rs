@@ -82,14 +82,14 @@ impl State {
             return refuse(format!("epoch {} is older than {}, the newest known here", new.epoch, self.newest));
         }
         if self.fired.is_some_and(|fired| new.epoch <= fired) {
-            return refuse(format!("epoch {} is spent: the switch has fired for it", new.epoch));
+            return refuse(format!("epoch {} is fenced: the dead-man's switch has fired for it", new.epoch));
         }
         let left = new.deadline.left(now);
         if left <= new.kill_budget {
             return refuse(format!("{left:?} is left until the deadline, the kill alone may take {:?}", new.kill_budget));
         }
         if left > AHEAD_MAX {
-            return refuse(format!("the deadline is {left:?} ahead: that is no reading of this machine's clocks"));
+            return refuse(format!("the deadline is {left:?} ahead: it cannot come from this machine's clocks"));
         }
         self.newest = new.epoch;
         let is_earlier = self.armed.is_some_and(|old| old.epoch == new.epoch && new.deadline.is_before(old.deadline));
@@ -111,7 +111,7 @@ impl Switch {
     /// Makes it and starts its thread.
     pub(crate) fn start(reach: Reach, main: Wake, refused: &mut Vec<String>) -> Result<Arc<Self>, Error> {
         let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)
-            .map_err(Error::system("make a timer"))?;
+            .map_err(Error::system("create a timer"))?;
         let switch = Arc::new(Self { reach, state: Mutex::default(), timer, kick: Wake::new()?, main });
         let (nice, heard) = std::sync::mpsc::sync_channel(1);
         let own = Arc::clone(&switch);

@@ -42,7 +42,7 @@ pub(crate) fn take_in(options: &Options, account: Option<&Account>, (now, life):
     write_durably(&next.join(LIFE), &format!("{life}\n"), account)?;
     if exists(data)? {
         if exists(&old)? {
-            return Err(Error::Refused(format!("{} is there already: `regentctl restore --done` removes it", old.display())));
+            return Err(Error::Refused(format!("{} already exists: `regentctl restore --done` removes it", old.display())));
         }
         rename(data, &old)?;
         sync_dir(options.parent())?;

@@ -48,7 +48,7 @@ pub fn pass(folder: &Path, next: u32, archive: bool) -> Result<usize, Error> {
     let newest = wal::histories(folder)?.last().copied().unwrap_or(1);
     if next.saturating_sub(newest) > MOST {
         return Err(Error::Refused(format!(
-            "timeline {next} is too far beyond the newest one here, {newest}: copy the data anew"
+            "timeline {next} is too far beyond the newest one here, {newest}: reclone this member"
         )));
     }
     let missing = newest.saturating_add(1)..next;
@@ -75,7 +75,7 @@ pub fn placeholder() -> String {
 pub fn withdraw(folder: &Path, names: &[String]) -> Result<(), Error> {
     for name in names {
         if !name.bytes().all(|byte| byte == b'.' || byte.is_ascii_alphanumeric()) {
-            return Err(Error::Refused(format!("{name} is no file of the WAL")));
+            return Err(Error::Refused(format!("{name} is not a WAL file")));
         }
         let status = |status: &str| folder.join(format!("archive_status/{name}.{status}"));
         let ready = status("ready");

@@ -15,7 +15,7 @@ pub(crate) struct Wake(Arc<OwnedFd>);
 
 impl Wake {
     pub(crate) fn new() -> Result<Self, Error> {
-        let fd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).map_err(Error::system("make an event descriptor"))?;
+        let fd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).map_err(Error::system("create an eventfd"))?;
         Ok(Self(Arc::new(fd)))
     }
 

@@ -97,7 +97,7 @@ fn the_switch_kills_before_the_deadline_while_the_agent_is_frozen_or_gone() {
             let last = agent.hello.last_exit.clone().unwrap();
             assert!(last.by_switch && last.epoch == Some(3), "{last:?}");
             assert_eq!((agent.hello.armed, agent.hello.newest_epoch), (None, 3));
-            assert!(agent.arm(3, MS(60_000), 300).unwrap_err().contains("spent"));
+            assert!(agent.arm(3, MS(60_000), 300).unwrap_err().contains("is fenced"));
             agent.start();
             agent.arm(4, MS(60_000), 300).unwrap();
             eprintln!("{namespace}, agent gone {is_gone}: empty {early:?} before the deadline");

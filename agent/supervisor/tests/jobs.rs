@@ -121,7 +121,7 @@ fn a_cancelled_job_beside_a_running_server_leaves_the_server_alone() {
         agent.ask(Ask::CancelJob).unwrap();
         assert!(matches!(agent.reply(id), Ok(Done::JobDone { code: -1, .. })));
         assert_eq!(world.alive().len(), 2);
-        assert!(agent.ask(Ask::Run(Job::SwapIn)).unwrap_err().contains("the server runs"));
+        assert!(agent.ask(Ask::Run(Job::SwapIn)).unwrap_err().contains("the server is running"));
     });
 }
 

@@ -22,7 +22,7 @@ pub(super) fn label(set: &StatefulSet) -> Option<&str> {
 pub(super) fn on_label(set: &StatefulSet) -> Option<Note> {
     let value = label(set).filter(|value| *value != names::ENABLED && !OFF.contains(value))?;
     let text =
-        format!("the pod template has the label {}: {value}, and so its pods run without Regent: say enabled", names::INJECT);
+        format!("the pod template has the label {}: {value}, so its pods run without Regent: set it to enabled", names::INJECT);
     Some(Note::warning("NotEnabled", "Inject", text))
 }
 
@@ -34,26 +34,32 @@ pub(super) fn on(blueprint: &Blueprint) -> Vec<Note> {
         advise(
             "SharedAccount",
             format!(
-                "the pods use the ServiceAccount '{SHARED_ACCOUNT}', and so every pod of {} that does may lead this cluster's clients elsewhere: give the pod template a serviceAccountName of its own",
+                "the pods use the ServiceAccount '{SHARED_ACCOUNT}', so any pod in {} that uses it can redirect this cluster's \
+                 clients: set a dedicated serviceAccountName in the pod template",
                 blueprint.namespace,
             ),
         );
     }
     if blueprint.drops_volumes {
-        advise("VolumesGo", "persistentVolumeClaimRetentionPolicy.whenScaled is Delete: scaling to 0 deletes all data, and scaling down in a bad moment the newest copy; set it to Retain".to_owned());
+        advise(
+            "VolumesGo",
+            "persistentVolumeClaimRetentionPolicy.whenScaled is Delete: scaling to 0 deletes all data, and \
+            scaling down can delete the newest copy; set it to Retain"
+                .to_owned(),
+        );
     }
     if blueprint.shares_volume && blueprint.replicas > 1 {
         advise(
             "SharedVolume",
-            "all pods have one volume for their data, so only the first can start: use a volumeClaimTemplate, or one replica"
-                .to_owned(),
+            "all pods share one data volume, so only the first can start: use a volumeClaimTemplate, or one replica".to_owned(),
         );
     }
     if blueprint.replicas > 1 && blueprint.min_ready.is_some_and(|seconds| seconds < ATTACHES) {
         advise(
             "FastRollout",
             format!(
-                "minReadySeconds is {}: a roll-out ends the next pod before the last one has its data, and writes may wait meanwhile; set it to {ATTACHES}",
+                "minReadySeconds is {}: a rollout stops the next pod before the previous one has caught up, which can block \
+                 writes; set it to {ATTACHES}",
                 blueprint.min_ready.unwrap_or(0)
             ),
         );
@@ -62,7 +68,8 @@ pub(super) fn on(blueprint: &Blueprint) -> Vec<Note> {
         advise(
             "WideRollout",
             format!(
-                "updateStrategy.rollingUpdate.maxUnavailable lets a roll-out end {} members at once, and no budget holds it up: writes stop where that is the majority; remove it",
+                "updateStrategy.rollingUpdate.maxUnavailable lets a rollout stop {} members at once, regardless of any \
+                 PodDisruptionBudget: writes stop if that is a majority; remove it",
                 blueprint.ends_at_once
             ),
         );
@@ -70,11 +77,13 @@ pub(super) fn on(blueprint: &Blueprint) -> Vec<Note> {
     if blueprint.strict && blueprint.replicas == 1 {
         advise(
             "StrictAlone",
-            "one replica, and durability: strict: after scaling down from more, writes wait for a second copy; set replicas back to 3, and change durability to sync before you scale down".to_owned(),
+            "one replica with durability: strict: after a scale-down, writes wait for a second copy; set replicas back to 3, \
+             and change durability to sync before you scale down"
+                .to_owned(),
         );
     }
     match blueprint.replicas {
-        1 => advise("OneMember", "one replica: nobody can take over; set replicas to 3".to_owned()),
+        1 => advise("OneMember", "one replica: failover is not possible; set replicas to 3".to_owned()),
         2 => advise("TwoMembers", "two replicas: the loss of one leaves no majority; set replicas to 3".to_owned()),
         _ => {}
     }
@@ -111,7 +120,7 @@ mod tests {
     fn a_roll_out_that_ends_several_members_at_once_is_warned_of() {
         for (replicas, most, ended) in [(3, json!(2), 2), (3, json!("34%"), 2), (5, json!("50%"), 3)] {
             let note = wide(replicas, &most).expect("a warning");
-            let words = format!("maxUnavailable lets a roll-out end {ended} members at once");
+            let words = format!("maxUnavailable lets a rollout stop {ended} members at once");
             assert!(note.warning && note.text.contains(&words), "{most} of {replicas}: {note:?}");
         }
         for (replicas, most) in [(3, json!(null)), (3, json!(1)), (3, json!("33%")), (1, json!(2))] {

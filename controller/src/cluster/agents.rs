@@ -47,7 +47,8 @@ pub enum AgentError {
     NotReady(String),
     /// It may be anybody, and was asked for nothing that needs a token.
     #[error(
-        "who answers at {0} is not known: no agent has said yet by which CA agents of its cluster are known, and a token is shown to nobody else; one of this release says so within ten minutes"
+        "cannot verify the agent at {0}: its cluster has not published a CA certificate, so the API token was not sent; agents \
+         of this release publish it within 10 minutes"
     )]
     Stranger(IpAddr),
 }

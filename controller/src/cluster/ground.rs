@@ -25,7 +25,7 @@ pub(super) enum Ground {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Obstacle {
     /// An object of somebody else has a name that this cluster needs.
-    #[error("{what} {why}: rename it, or give this cluster another name by the label regent.dev/cluster on the pod template")]
+    #[error("{what} {why}: rename it, or rename this cluster with the label regent.dev/cluster on the pod template")]
     NameTaken {
         /// Kind and name.
         what: String,
@@ -34,7 +34,8 @@ pub(crate) enum Obstacle {
     },
     /// There is no pod that could found it.
     #[error(
-        "spec.ordinals.start is {0}: pod number 0 founds a cluster, so nobody would found this one; remove spec.ordinals, or set start to 0 until all members are there"
+        "spec.ordinals.start is {0}: only pod 0 can bootstrap a cluster; remove spec.ordinals, or set start to 0 until all \
+         members have joined"
     )]
     FirstOrdinal(i32),
 }

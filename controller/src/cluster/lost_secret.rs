@@ -28,16 +28,23 @@ impl Reconciler {
         let pods = call(format!("list pods of cluster {}", blueprint.cluster), api.list(&params)).await?;
         if let Some(pod) = pods.items.iter().find(|pod| has_secret(pod)) {
             notes.push(Note::warning("SecretMissing", "Reconcile", format!(
-                "Secret {name} is gone, and with it the passwords of this cluster's servers: put it back from a backup or from a running pod (docs/kubernetes/statefulsets.md). None is made while pod {} may have a copy; if there is none any more, scale the StatefulSet to 0 and back: then the servers get new passwords",
+                "Secret {name} is gone, and with it the passwords of this cluster's servers: restore it from a backup or from \
+                 a running pod (docs/kubernetes/statefulsets.md). It is not regenerated while pod {} may have a copy; if no \
+                 copy is left, scale the StatefulSet to 0 and back: then the servers get new passwords",
                 pod.name_any(),
             )));
             return Ok(());
         }
         let content = secrets::fresh(blueprint, &self.tokens).map_err(|error| LookError::Authority(error.to_string()))?;
         if objects.create(&blueprint.secret(&content)).await? {
-            notes.push(Note::warning("SecretRenewed", "Reconcile", format!(
-                "Secret {name} was gone, and no pod had a copy: a new one is made, and the servers take its passwords when they start; applications find theirs in it"
-            )));
+            notes.push(Note::warning(
+                "SecretRenewed",
+                "Reconcile",
+                format!(
+                    "Secret {name} was deleted and no pod had a copy, so it is regenerated: the servers apply its passwords when \
+                 they start, and applications must read their new password from it"
+                ),
+            ));
         }
         Ok(())
     }

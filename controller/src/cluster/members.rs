@@ -191,9 +191,9 @@ impl View {
             return Leaving::Nobody;
         };
         match (self.leader, self.primary) {
-            (None, _) => Leaving::Later("the agents have no leader"),
+            (None, _) => Leaving::Later("the agents have no Raft leader"),
             (_, Some(primary)) if primary == member.id => {
-                Leaving::Later("it is the primary: its pod hands over when it is stopped")
+                Leaving::Later("it is the primary: it switches over when its pod is stopped")
             }
             _ => Leaving::Now(member.clone()),
         }

@@ -40,10 +40,12 @@ fn fault(version: &str) -> Option<&'static str> {
         version.trim_start_matches('v').split(|c: char| !c.is_ascii_digit()).map_while(|part| part.parse::<u32>().ok());
     match (numbers.next()?, numbers.next()?, numbers.next()?) {
         (1, 35, 0..=3) => Some(
-            "does not start a database again that crashes after the kubelet was restarted (delete such a pod), ends several members of a roll-out at once where maxUnavailable says so, and does not replace a broken pod by its repaired template: upgrade to 1.35.4 or newer",
+            "does not restart a database that crashes after a kubelet restart (delete such a pod), stops several members at \
+             once in a rollout if maxUnavailable allows it, and does not replace a broken pod after its template is fixed: \
+             upgrade to 1.35.4 or newer",
         ),
         (1, 30, 0..=4) | (1, 31, 0) => {
-            Some("may end a pod without asking its agent to hand over first: upgrade to 1.30.5, 1.31.1 or newer")
+            Some("may stop a pod without letting its agent switch over first: upgrade to 1.30.5, 1.31.1 or newer")
         }
         _ => None,
     }

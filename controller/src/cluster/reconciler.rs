@@ -52,7 +52,7 @@ pub enum LookError {
     #[error(transparent)]
     Api(#[from] ApiError),
     /// The CA of the peers.
-    #[error("make the CA of the peers: {0}")]
+    #[error("cannot create the peer CA: {0}")]
     Authority(String),
 }
 
@@ -161,16 +161,21 @@ impl Reconciler {
                 // Whatever the Service has: a pod with addresses of both families names itself in both.
                 for family in ["v4", "v6"] {
                     if objects.create(&blueprint.slice(family, &seen)).await? {
-                        tracing::info!(cluster = %blueprint.cluster, family, epoch = seen.epoch, "slice made");
+                        tracing::info!(cluster = %blueprint.cluster, family, epoch = seen.epoch, "EndpointSlice created");
                     }
                 }
             }
         }
         if !orphans.is_empty() {
-            notes.push(Note::warning("Orphans", "Reconcile", format!(
-                "only who may delete an object may give it an owner here, and Regent deletes nothing: once this StatefulSet is gone for good, delete {}",
-                orphans.join(", "),
-            )));
+            notes.push(Note::warning(
+                "Orphans",
+                "Reconcile",
+                format!(
+                    "setting an owner reference needs the delete permission here, which Regent does not have: after you \
+                 permanently delete this StatefulSet, delete {}",
+                    orphans.join(", "),
+                ),
+            ));
         }
         notes.extend(blueprint.warnings.iter().map(|text| Note::warning("Ignored", "Inject", text.clone())));
         notes.extend(unnamed(objects, blueprint).await?);
@@ -209,7 +214,7 @@ impl Reconciler {
     /// Kubernetes evicts no pod that two budgets cover, so the user's own is left alone.
     async fn budget(&self, objects: &Objects, blueprint: &Blueprint, notes: &mut Vec<Note>) -> Result<(), ApiError> {
         let api: Api<PodDisruptionBudget> = Api::namespaced(self.client.clone(), &blueprint.namespace);
-        let all = call(format!("list budgets of {}", blueprint.namespace), api.list(&ListParams::default())).await?;
+        let all = call(format!("list PodDisruptionBudgets of {}", blueprint.namespace), api.list(&ListParams::default())).await?;
         let covers = |budget: &&PodDisruptionBudget| {
             let selector = budget.spec.as_ref().and_then(|spec| spec.selector.clone()).unwrap_or_default();
             Selector::try_from(selector).is_ok_and(|selector| selector.matches(&blueprint.labels))
@@ -226,7 +231,8 @@ impl Reconciler {
                 "OwnBudget",
                 "Reconcile",
                 format!(
-                    "PodDisruptionBudget {} covers these pods, and lets a drain go on while a member has no copy of the data yet: switch it off where it is made, and Regent makes one that does not",
+                    "PodDisruptionBudget {} covers these pods and allows a drain while a member has no copy of the data yet: \
+                     disable it at its source, and Regent creates one that prevents this",
                     other.name_any()
                 ),
             )),
@@ -234,7 +240,8 @@ impl Reconciler {
                 "TwoBudgets",
                 "Reconcile",
                 format!(
-                    "PodDisruptionBudgets {own} and {other} cover the same pods, and so no drain will succeed: switch {other} off where it is made",
+                    "PodDisruptionBudgets {own} and {other} cover the same pods, so every drain will fail: disable {other} at \
+                     its source",
                     other = other.name_any()
                 ),
             )),
@@ -255,7 +262,8 @@ impl Reconciler {
         Ok(pods.items.iter().find(waits).map(|pod| {
             let (name, namespace) = (pod.name_any(), &blueprint.namespace);
             let text = format!(
-                "pod {name} was made while Regent's webhook was not there, and waits: kubectl -n {namespace} delete pod {name}, and the next one is injected"
+                "pod {name} was created while Regent's webhook was absent, and cannot start: run kubectl -n {namespace} delete \
+                 pod {name}, and its replacement is injected"
             );
             Note::warning("NotInjected", "Inject", text)
         }))
@@ -295,10 +303,11 @@ async fn unnamed(objects: &Objects, blueprint: &Blueprint) -> Result<Option<Note
     let Some(name) = &blueprint.service else { return Ok(None) };
     let (fault, remedy) = match objects.get(Kind::Service, name).await? {
         None => ("does not exist", "create it"),
-        Some(service) if service.data["spec"]["clusterIP"] != "None" => ("is not headless", "delete it and create it anew"),
+        Some(service) if service.data["spec"]["clusterIP"] != "None" => ("is not headless", "delete and recreate it"),
         Some(service) if service.data["spec"]["publishNotReadyAddresses"] != true => {
             let text = format!(
-                "Service {name} (serviceName of this StatefulSet) names only pods that are ready: one that hands over is not found by its successor; set publishNotReadyAddresses: true"
+                "Service {name} (serviceName of this StatefulSet) publishes only ready pods, so the next primary cannot find \
+                 one that is switching over: set publishNotReadyAddresses: true"
             );
             return Ok(Some(Note::warning("NamesTooFew", "Reconcile", text)));
         }
@@ -308,7 +317,8 @@ async fn unnamed(objects: &Objects, blueprint: &Blueprint) -> Result<Option<Note
         "NoPodNames",
         "Reconcile",
         format!(
-            "Service {name} (serviceName of this StatefulSet) {fault}, so the members' names do not resolve and no replica will join: {remedy} with clusterIP: None and a selector for these pods; clients are served by {}",
+            "Service {name} (serviceName of this StatefulSet) {fault}, so the members' names do not resolve and no replica \
+             will join: {remedy} with clusterIP: None and a selector for these pods; clients are served by {}",
             blueprint.cluster.primary(),
         ),
     )))

@@ -22,7 +22,7 @@ pub fn standing(found: &ObjectMeta, blueprint: &Blueprint) -> Standing {
     let labels = found.labels.as_ref();
     let says = |label: &str, value: &str| labels.and_then(|labels| labels.get(label)).is_some_and(|found| found == value);
     if !says(names::MANAGED_BY, names::REGENT) || !says(names::CLUSTER, blueprint.cluster.as_str()) {
-        return Standing::Foreign("was not made by Regent for this cluster".to_owned());
+        return Standing::Foreign("was not created by Regent for this cluster".to_owned());
     }
     if found.deletion_timestamp.is_some() {
         return Standing::Leaving;

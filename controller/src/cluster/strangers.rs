@@ -17,8 +17,9 @@ pub(super) fn note(pods: &[Pod], view: Option<&View>, now: Timestamp) -> Option<
     let names: Vec<String> = pods.iter().filter(waits).map(ResourceExt::name_any).collect();
     let first = names.first()?;
     let text = format!(
-        "{} ready for 5 minutes, and no member of a cluster that answers: `kubectl exec {first} -c regent-agent -- /regentctl list` says what is waited for; \
-         a NetworkPolicy over these pods must let them reach one another at 7001, 8008 and the database's port, and the controller at 8008",
+        "{} ready for 5 minutes without joining a reachable cluster: run `kubectl exec {first} -c regent-agent -- /regentctl \
+         list` for the cause; a NetworkPolicy for these pods must allow ports 7001, 8008 and the database port between them, \
+         and 8008 from the controller",
         names.join(", ")
     );
     Some(Note::warning("NotMembers", "Reconcile", text))

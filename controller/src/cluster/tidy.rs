@@ -156,7 +156,7 @@ impl Reconciler {
         let overtaken = overtaken.then_some(Stale::Overtaken);
         let Some(why) = overtaken.or_else(|| stale(slice, pod.as_ref())) else { return Ok(Swept::Kept) };
         if matches!(why, Stale::Gone | Stale::Replaced) && self.still_serves(slice, trust, name).await {
-            tracing::info!(cluster = %blueprint.cluster, pod = name, why = why.as_str(), "its server still is the primary");
+            tracing::info!(cluster = %blueprint.cluster, pod = name, why = why.as_str(), "endpoint kept: its server is still the primary");
             return Ok(Swept::Lingers);
         }
         let api: Api<EndpointSlice> = Api::namespaced(self.client.clone(), &blueprint.namespace);
@@ -169,7 +169,7 @@ impl Reconciler {
             return Ok(Swept::Emptied);
         }
         let text = format!(
-            "the primary Service named pod {name}, which is {}: endpoint removed until a primary writes it again",
+            "the primary Service pointed to pod {name}, which is {}: endpoint removed until a primary publishes itself",
             why.as_str()
         );
         notes.push(Note::warning("EndpointRemoved", "Tidy", text));
@@ -190,7 +190,7 @@ impl Reconciler {
         let evictable = view.evictable(&blueprint.owner.name, blueprint.first, blueprint.replicas);
         if standing(&found.metadata, blueprint) == Standing::Ours && found.data["spec"]["maxUnavailable"] != evictable {
             objects.apply(&blueprint.budget(&IntOrString::Int(evictable))).await?;
-            tracing::info!(cluster = %blueprint.cluster, evictable, "so many pods may be evicted at a time");
+            tracing::info!(cluster = %blueprint.cluster, evictable, "disruption budget updated");
         }
         Ok(())
     }
@@ -274,10 +274,11 @@ impl Reconciler {
         let member = match view.leaving(&blueprint.owner.name, blueprint.first, blueprint.replicas) {
             Leaving::Nobody => return false,
             Leaving::Later(why) => {
-                tracing::info!(cluster = %blueprint.cluster, why, "a member will leave");
+                tracing::info!(cluster = %blueprint.cluster, why, "member removal pending");
                 // A new leader is there in a moment, if a majority is.
                 if view.leader.is_none() && self.doubts.lasts(&blueprint.owner.uid, Instant::now()) {
-                    let text = "members should leave, and the others have no majority without them: set the replicas back, wait until `regentctl list` shows all, and scale down again";
+                    let text = "cannot remove members, because the others have no majority without them: restore the replica \
+                        count, wait until `regentctl list` shows all members, and scale down again";
                     notes.push(Note::warning("MemberNotRemoved", "Scale", text.to_owned()));
                 }
                 return true;
@@ -296,11 +297,12 @@ impl Reconciler {
             Ok(()) => notes.push(Note::news(
                 "MemberRemoved",
                 "Scale",
-                format!("member {} ({}) left the cluster: the StatefulSet is smaller", member.id, member.name),
+                format!("member {} ({}) left the cluster: the StatefulSet was scaled down", member.id, member.name),
             )),
             Err(error) => {
                 let text = format!(
-                    "member {} ({}) should leave, and could not be removed: {error}; it is tried again; if that is in vain, set the replicas back, or remove it by hand: regentctl member remove {}",
+                    "cannot remove member {} ({}): {error}; retrying. If it keeps failing, restore the replica count, or run \
+                     regentctl member remove {}",
                     member.id, member.name, member.id
                 );
                 notes.push(Note::warning("MemberNotRemoved", "Scale", text));

@@ -78,7 +78,7 @@ pub async fn run(reconciler: Arc<Reconciler>, clients: Clients, scope: Scope, pu
             Some(ended) = looks.join_next(), if !looks.is_empty() => match ended {
                 Ok((key, depth, outcome)) => finish(&reconciler, &mut queue, &key, depth, outcome),
                 Err(error) => {
-                    tracing::error!(%error, "a look at a StatefulSet died: the reconciler starts over");
+                    tracing::error!(%error, "a StatefulSet reconcile task died: restarting the reconciler");
                     return;
                 }
             },
@@ -156,7 +156,7 @@ async fn sets(api: Api<StatefulSet>, wishes: Wishes) {
             Ok(Event::Apply(set) | Event::InitApply(set) | Event::Delete(set)) => set,
             Ok(Event::Init | Event::InitDone) => continue,
             Err(error) => {
-                tracing::warn!(error = chain(&error), "watch of StatefulSets broke; it is tried again");
+                tracing::warn!(error = chain(&error), "StatefulSet watch failed; retrying");
                 continue;
             }
         };
@@ -182,7 +182,7 @@ where
             Ok(Event::Delete(object)) => (object.metadata, Depth::Objects),
             Ok(Event::Init | Event::InitDone) => continue,
             Err(error) => {
-                tracing::warn!(error, kind = std::any::type_name::<K>(), "a watch broke; it is tried again");
+                tracing::warn!(error, kind = std::any::type_name::<K>(), "watch failed; retrying");
                 continue;
             }
         };

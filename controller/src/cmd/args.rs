@@ -209,7 +209,7 @@ impl PodArgs {
         options.assigns_users = self.assigned_users;
         if let Some(text) = self.agent_resources.as_deref().filter(|text| !text.trim().is_empty()) {
             options.resources =
-                serde_json::from_str(text).context("the resources of the agent are no JSON (REGENT_AGENT_RESOURCES)")?;
+                serde_json::from_str(text).context("the agent's resources are not valid JSON (REGENT_AGENT_RESOURCES)")?;
         }
         Ok(options)
     }

@@ -17,10 +17,10 @@ const LIMIT: Duration = Duration::from_secs(5);
 
 /// Asks a plain HTTP address; an error unless it answers 200.
 pub(crate) async fn url(url: &str) -> anyhow::Result<()> {
-    let uri: Uri = url.parse().with_context(|| format!("'{url}' is no address"))?;
-    let host = uri.host().with_context(|| format!("'{url}' names no host: say http://host:port/path"))?;
+    let uri: Uri = url.parse().with_context(|| format!("'{url}' is not a valid URL"))?;
+    let host = uri.host().with_context(|| format!("'{url}' has no host: use http://host:port/path"))?;
     if uri.scheme_str() != Some("http") {
-        bail!("'{url}': only http:// is asked");
+        bail!("'{url}': only http:// is supported");
     }
     let asking = async {
         let connection = Connection::open((host, uri.port_u16().unwrap_or(80)), None).await?;
@@ -45,11 +45,11 @@ pub(crate) fn inject(args: &InjectArgs) -> anyhow::Result<()> {
         std::fs::read_to_string(&args.file).with_context(|| format!("read {}", args.file.display()))?
     };
     let found: Value =
-        serde_json::from_str(&text).context("the file is no JSON: make it so, for example by kubectl get -o json")?;
+        serde_json::from_str(&text).context("the file is not valid JSON: create it with kubectl get -o json, for example")?;
     let mut pod = match found["kind"].as_str() {
         Some("Pod") => found,
         Some("StatefulSet") => first_pod(&found),
-        other => bail!("the file holds {}: give a Pod or a StatefulSet", other.unwrap_or("no object")),
+        other => bail!("the file contains {}: expected a Pod or a StatefulSet", other.unwrap_or("no object")),
     };
     let injection = decide(&pod, KNOWN, &args.pods.options()?)?;
     for warning in &injection.warnings {

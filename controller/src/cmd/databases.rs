@@ -45,11 +45,11 @@ pub(crate) async fn run(args: DatabasesArgs) -> anyhow::Result<()> {
     let defaults = Defaults { backup: Backup { store: args.backup_store, secret, key_secret, ..Backup::default() } };
     let work = async {
         while led.wait_for(|leads| *leads).await.is_ok() {
-            tracing::info!("sees to databases");
+            tracing::info!("reconciling databases");
             let mut lost = led.clone();
             tokio::select! {
                 () = watch::run(clients.clone(), &namespaces, names::API_PORT, defaults.clone(), Arc::clone(&figures), Arc::clone(&looks)) => {}
-                _ = lost.wait_for(|leads| !leads) => tracing::warn!("another replica sees to databases now"),
+                _ = lost.wait_for(|leads| !leads) => tracing::warn!("another replica reconciles databases now"),
             }
         }
     };
@@ -69,7 +69,7 @@ impl Service for Health {
     fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
         let stuck = self.election.age().is_some_and(|age| age > STUCK);
         let answer = match request.uri().path() {
-            "/healthz" if stuck => reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain", "the election's loop stands still\n"),
+            "/healthz" if stuck => reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain", "the leader election loop is stalled\n"),
             "/healthz" => reply(StatusCode::OK, "text/plain", "ok\n"),
             "/metrics" => match self.figures.encode() {
                 Ok(text) => reply(StatusCode::OK, prometheus::TEXT_FORMAT, text),

@@ -40,7 +40,7 @@ pub(crate) async fn run(args: RestArgs) -> anyhow::Result<()> {
     told_to_stop()?.await;
     tracing::info!("stops");
     stop.cancel();
-    served.await.context("end the answers")
+    served.await.context("finish open requests")
 }
 
 /// A client without credentials.
@@ -66,7 +66,8 @@ fn upstream(server: Option<Uri>, ca: Option<&Path>) -> anyhow::Result<Client> {
 
 /// As every pod is told.
 fn own_cluster() -> anyhow::Result<Uri> {
-    let told = |name: &str| std::env::var(name).with_context(|| format!("{name} is not set: say --api-server https://HOST:PORT"));
+    let told =
+        |name: &str| std::env::var(name).with_context(|| format!("{name} is not set: pass --api-server https://HOST:PORT"));
     let (host, port) = (told("KUBERNETES_SERVICE_HOST")?, told("KUBERNETES_SERVICE_PORT")?);
     let host = if host.contains(':') { format!("[{host}]") } else { host };
     format!("https://{host}:{port}").parse().context("read the API server's address")

@@ -130,7 +130,7 @@ async fn reconcile(
         let tokens = match store.token_key().await {
             Ok(key) => Tokens::new(&key),
             Err(error) => {
-                tracing::warn!(%error, "the key of the clusters' tokens cannot be had");
+                tracing::warn!(%error, "cannot load the key for the clusters' API tokens");
                 tokio::time::sleep(RESTART).await;
                 continue;
             }
@@ -190,8 +190,8 @@ impl Health {
         let stuck = |pulse: &Pulse| pulse.age().is_some_and(|age| age > STUCK);
         // Both loops turn even while the API server is away.
         if stuck(&self.election) {
-            return Some("the election's loop stands still".to_owned());
+            return Some("the leader election loop is stalled".to_owned());
         }
-        stuck(&self.certificate).then(|| "the loop that renews the certificate stands still".to_owned())
+        stuck(&self.certificate).then(|| "the certificate renewal loop is stalled".to_owned())
     }
 }

@@ -30,10 +30,10 @@ pub(crate) async fn change(args: &TokenArgs) -> anyhow::Result<()> {
     let mut text = String::new();
     std::io::stdin().take(SIZE_MAX).read_to_string(&mut text).context("read the Secret from stdin")?;
     let how = "kubectl get secret NAME-regent -o json | regent-controller token | kubectl replace -f -";
-    let mut secret: Secret = serde_json::from_str(&text).with_context(|| format!("stdin holds no Secret in JSON: {how}"))?;
+    let mut secret: Secret = serde_json::from_str(&text).with_context(|| format!("stdin is not a Secret in JSON: {how}"))?;
     let clients = Clients::from_environment().await.context("find the API server")?;
     let store = Store::new(clients.acting, &args.namespace, &args.webhook_secret, Vec::new(), Lives::default());
-    let tokens = Tokens::new(&store.token_key().await.context("read the key of the tokens")?);
+    let tokens = Tokens::new(&store.token_key().await.context("read the API token key")?);
     let said = step(&mut secret, &tokens, Timestamp::now())?;
     let mut stdout = std::io::stdout();
     writeln!(stdout, "{}", serde_json::to_string(&secret)?).and_then(|()| stdout.flush()).context("write the Secret")?;
@@ -44,10 +44,11 @@ pub(crate) async fn change(args: &TokenArgs) -> anyhow::Result<()> {
 fn step(secret: &mut Secret, tokens: &Tokens, now: Timestamp) -> anyhow::Result<&'static str> {
     let (name, namespace) = (secret.name_any(), secret.namespace().unwrap_or_default());
     let label = secret.labels().get(names::CLUSTER).cloned().unwrap_or_default();
-    let cluster = ClusterName::parse(&label).with_context(|| format!("Secret {name} is of no cluster: give NAME-regent"))?;
+    let cluster =
+        ClusterName::parse(&label).with_context(|| format!("Secret {name} does not belong to a cluster: pass NAME-regent"))?;
     let data = secret.data.get_or_insert_default();
     let Some(present) = data.get(TOKEN).and_then(|token| String::from_utf8(token.0.clone()).ok()) else {
-        bail!("Secret {name} has no '{TOKEN}': give that of the cluster, NAME-regent");
+        bail!("Secret {name} has no '{TOKEN}': pass the cluster's Secret, NAME-regent");
     };
     let lines: Vec<&str> = present.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let (text, said) = match lines[..] {
@@ -55,16 +56,17 @@ fn step(secret: &mut Secret, tokens: &Tokens, now: Timestamp) -> anyhow::Result<
             let since = secret.metadata.annotations.as_ref().and_then(|all| all.get(SINCE)?.parse::<Timestamp>().ok());
             let left = since.map(|since| KUBELETS.saturating_sub(now.duration_since(since).unsigned_abs())).unwrap_or_default();
             if !left.is_zero() {
-                bail!("not all members may have the new token yet: do the same again in {} s", left.as_secs() + 1);
+                bail!("some members may not have the new token yet: repeat this command in {} s", left.as_secs() + 1);
             }
-            (new.to_owned(), "the old token is good no more, once the kubelets have brought this")
+            (new.to_owned(), "the old token is revoked as soon as the kubelets have delivered this Secret")
         }
         _ => {
             let next = tokens.next(&namespace, &cluster, lines.first().copied().unwrap_or_default());
-            let next = next.context("this cluster's token was changed too often: the controller would not know the next one")?;
+            let next =
+                next.context("this cluster's token was rotated too often: the controller would not recognize the next one")?;
             (
                 format!("{next}\n{present}"),
-                "a new token is good beside the old one; in three minutes do the same again, and the old one is out",
+                "the new token and the old one are both valid; repeat this command in three minutes to revoke the old one",
             )
         }
     };

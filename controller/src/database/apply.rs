@@ -94,7 +94,7 @@ pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Re
             Step::Upgrade { step: UpgradeStep::Begin, .. } => plan = plan.with_no_upgrade(error.of_wish()),
             Step::MakeWay { .. } | Step::Lower { .. } | Step::Mark { .. } | Step::Annotate { .. } => {}
             Step::Grow { .. } => {
-                let remedy = "its StorageClass needs allowVolumeExpansion, its quota room; or say the old `storage` again";
+                let remedy = "its StorageClass needs allowVolumeExpansion and the quota must allow the size; or revert `storage`";
                 plan = plan.with_failure(&format!("{error}: {remedy}"), &now);
             }
             // Of an account that was never told to anybody: what cannot be is remembered, and an older agent is asked again later.
@@ -178,7 +178,7 @@ impl StepError {
 
     /// What has become of something that counts once.
     fn of_wish(&self) -> String {
-        format!("{}: {self}", if self.is_refusal() { "refused" } else { "whether it was taken is not known" })
+        format!("{}: {self}", if self.is_refusal() { "refused" } else { "unknown whether the request was accepted" })
     }
 }
 
@@ -202,7 +202,9 @@ impl Hands<'_> {
                 let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), self.namespace);
                 let mark = json!({ "metadata": { "annotations": { super::observed::DATA: data } } });
                 let (params, mark) = (PatchParams::default(), Patch::Merge(&mark));
-                call(format!("note on volume {claim} what it holds"), api.patch(claim, &params, &mark)).await.map(drop)?;
+                call(format!("annotate volume {claim} with its data version"), api.patch(claim, &params, &mark))
+                    .await
+                    .map(drop)?;
             }
             Step::HandOver { pod, to } => self.reach.ask(pod, "/switchover", &json!({ "to": to })).await.map(drop)?,
             Step::BringBack { pod, to } => return Ok(self.reach.ask(pod, "/restore", &json!({ "to": to })).await?),

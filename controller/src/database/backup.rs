@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
     namespaced,
     status = "BackupState",
     derive = "PartialEq",
-    doc = "A complete copy of a Database in its store, or a snapshot of its volume.",
+    doc = "A base backup of a Database in its backup repository, or a volume snapshot.",
     annotation("helm.sh/resource-policy", "keep"),
     printcolumn(name = "Database", type_ = "string", json_path = ".spec.database"),
     printcolumn(name = "Method", type_ = "string", json_path = ".spec.method"),
@@ -36,11 +36,11 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase")]
 pub struct BackupSpec {
     /// The Database, in this namespace.
-    #[x_kube(validation = Rule::new("self == oldSelf").message("a backup is of one database for good: make another Backup"))]
+    #[x_kube(validation = Rule::new("self == oldSelf").message("the database of a backup cannot change: create another Backup"))]
     pub database: String,
     /// copy: into the store. snapshot: of a replica's volume, by the storage; it is there in seconds, and lives where the volume lives.
     #[serde(default)]
-    #[x_kube(validation = Rule::new("self == oldSelf").message("a backup is made once: make another Backup"))]
+    #[x_kube(validation = Rule::new("self == oldSelf").message("the method of a backup cannot change: create another Backup"))]
     pub method: Method,
     /// VolumeSnapshotClass of a snapshot. Absent: the default one of the volume's driver.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -29,28 +29,33 @@ use serde_json::Value;
     printcolumn(name = "Says", type_ = "string", json_path = ".status.says"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$')")
-        .message("the name of a database has at most 40 lower-case letters, digits and '-', a letter first: names of Services are made of it"),
-    validation = Rule::new("self.spec.storage == oldSelf.spec.storage || quantity(self.spec.storage).compareTo(quantity(oldSelf.spec.storage)) >= 0 || (has(self.status) && has(self.status.volumes) && quantity(self.spec.storage).compareTo(quantity(self.status.volumes)) >= 0)")
-        .message("a volume cannot shrink: make another Database with `from`")
+        .message("a database name has at most 40 lower-case letters, digits and '-', and starts with a letter: Service names \
+            are derived from it"),
+    validation = Rule::new("self.spec.storage == oldSelf.spec.storage || \
+        quantity(self.spec.storage).compareTo(quantity(oldSelf.spec.storage)) >= 0 || (has(self.status) && \
+        has(self.status.volumes) && quantity(self.spec.storage).compareTo(quantity(self.status.volumes)) >= 0)")
+        .message("a volume cannot shrink: create another Database with `from`")
 )]
 #[x_kube(
     validation = Rule::new("!has(self.from) || (has(oldSelf.from) && self.from == oldSelf.from)")
-        .message("a database begins once: to restore, make another Database with `from`"),
-    validation = Rule::new("has(self.storageClass) == has(oldSelf.storageClass) && (!has(self.storageClass) || self.storageClass == oldSelf.storageClass)")
-        .message("volumes cannot change their class: make another Database with `from`"),
-    validation = Rule::new("has(self.firstSchema) == has(oldSelf.firstSchema) && (!has(self.firstSchema) || self.firstSchema == oldSelf.firstSchema)")
-        .message("firstSchema counts when the database is made: change the schema by SQL"),
+        .message("`from` applies only at creation: to restore, create another Database with `from`"),
+    validation = Rule::new("has(self.storageClass) == has(oldSelf.storageClass) && (!has(self.storageClass) || \
+        self.storageClass == oldSelf.storageClass)")
+        .message("volumes cannot change their class: create another Database with `from`"),
+    validation = Rule::new("has(self.firstSchema) == has(oldSelf.firstSchema) && (!has(self.firstSchema) || self.firstSchema \
+        == oldSelf.firstSchema)")
+        .message("firstSchema applies only at creation: change the schema with SQL"),
     validation = Rule::new("!has(self.storageLimit) || quantity(self.storageLimit).compareTo(quantity(self.storage)) >= 0")
         .message("storageLimit is the largest size, and cannot be below storage"),
     validation = Rule::new("!has(self.from) || [has(self.from.database), has(self.from.backup), has(self.from.store)].exists_one(given, given)")
-        .message("`from` names one thing: a database, a backup, or the folder of a cluster in its store"),
+        .message("`from` takes exactly one source: a database, a backup, or a cluster's folder in a backup repository"),
     validation = Rule::new("!has(self.from) || !has(self.from.at) || !has(self.from.store)")
-        .message("`from.at` goes with `database` or a snapshot: a store takes it as ?at=… behind the folder")
+        .message("`from.at` needs `database` or a snapshot: with `store`, append ?at=… to the folder")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct DatabaseSpec {
     /// Which server: mysql, mariadb or postgres. It cannot change.
-    #[x_kube(validation = Rule::new("self == oldSelf").message("the engine cannot change: make another Database"))]
+    #[x_kube(validation = Rule::new("self == oldSelf").message("the engine cannot change: create another Database"))]
     pub engine: Engine,
     /// Version of the server, as the official image's tag has it: "8.4", "17". Absent: the newest tested one when the database is made, which
     /// then stays. A higher one is an upgrade; another series of MySQL or MariaDB, and another major version of PostgreSQL, waits for your
@@ -70,7 +75,7 @@ pub struct DatabaseSpec {
     /// Size of each member's volume. It may only grow; a size that no volume has reached can be taken back.
     #[serde(default = "ten_gib")]
     #[schemars(regex(pattern = r"^[0-9]+(Mi|Gi|Ti)$"))]
-    #[x_kube(validation = Rule::new("quantity(self).compareTo(quantity('256Mi')) >= 0").message("no server's first data fit into less than 256Mi of storage"))]
+    #[x_kube(validation = Rule::new("quantity(self).compareTo(quantity('256Mi')) >= 0").message("a server needs at least 256Mi of storage"))]
     pub storage: String,
     /// How far the volumes grow by themselves, a quarter at a time, whenever one is 80 % full. Absent: not at all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -82,7 +87,7 @@ pub struct DatabaseSpec {
     /// Processors that each member can count on: "2", "500m".
     #[serde(default = "one")]
     #[schemars(regex(pattern = r"^([0-9]+m|[0-9]+(\.[0-9]{1,3})?)$"))]
-    #[x_kube(validation = Rule::new("quantity(self).isGreaterThan(quantity('0'))").message("a server needs a share of a processor: say at least cpu: 100m"))]
+    #[x_kube(validation = Rule::new("quantity(self).isGreaterThan(quantity('0'))").message("a server needs at least cpu: 100m"))]
     pub cpu: String,
     /// Memory of each server. Its caches and connections follow from it.
     #[serde(default = "two_gib")]
@@ -91,7 +96,8 @@ pub struct DatabaseSpec {
     pub memory: String,
     /// What an acknowledged write has survived. It counts when the database is made; later: `regentctl config set durability=…`.
     #[serde(default)]
-    #[x_kube(validation = Rule::new("self == oldSelf").message("durability counts when the database is made; now: regentctl config set durability=…"))]
+    #[x_kube(validation = Rule::new("self == oldSelf").message("durability applies only at creation; to change it, run \
+        regentctl config set durability=…"))]
     pub durability: Durability,
     /// Settings of the server, by their names in its manual: {max_connections: "500"}. They win over those that follow from cpu and memory.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

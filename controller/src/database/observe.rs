@@ -202,7 +202,8 @@ impl<'a> Looker<'a> {
         let namespace = from.namespace.as_deref().unwrap_or(&self.namespace);
         match self.origin_in(namespace, from).await {
             Err(error) if error.code() == Some(403) => Ok(Err(format!(
-                "Regent may not look into the namespace {namespace}: name it in `watchNamespaces` of its chart, or say `from: {{store: …}}`"
+                "Regent has no access to the namespace {namespace}: add it to `watchNamespaces` in the chart, or set `from: \
+                 {{store: …}}`"
             ))),
             found => found,
         }
@@ -235,7 +236,7 @@ impl<'a> Looker<'a> {
     ) -> Result<Result<Found, String>, ApiError> {
         let name = backup.map(|backup| &backup.spec.database).or(from.database.as_ref()).cloned().unwrap_or_default();
         let Some(other) = self.find::<Database>(namespace, &name).await? else {
-            let words = "where only its backups are left, say `from: {store: …}`";
+            let words = "if only its backups remain, set `from: {store: …}`";
             return Ok(Err(format!("there is no Database {name} in the namespace {namespace}: {words}")));
         };
         let mut found = match found(self.database, from, &other, backup, backups) {
@@ -247,13 +248,13 @@ impl<'a> Looker<'a> {
             let own = format!("{}-{suffix}", self.database.name_any());
             if self.get::<Secret>(&own).await?.is_some_and(|there| !self.is_ours(&there.metadata)) {
                 return Ok(Err(format!(
-                    "a Secret {own} exists and was made by somebody else: remove it, or choose another name"
+                    "Secret {own} exists and was not created for this Database: remove it, or choose another name"
                 )));
             }
             let api: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
             let Some(keys) = call(format!("read Secret {namespace}/{theirs}"), api.get_opt(theirs)).await? else {
                 return Ok(Err(format!(
-                    "there is no Secret {theirs} in the namespace {namespace}, which opens the backups of {name}"
+                    "there is no Secret {theirs} in the namespace {namespace}: it is needed to read the backups of {name}"
                 )));
             };
             found.keys.push(copy(self.database, &own, &keys));
@@ -277,7 +278,7 @@ impl<'a> Looker<'a> {
     async fn not_made(&self, set: &str) -> Option<String> {
         let of_it = format!("involvedObject.kind=StatefulSet,involvedObject.name={set},reason=FailedCreate");
         let events = self.list::<Event>(&ListParams::default().fields(&of_it)).await;
-        let events = events.inspect_err(|error| tracing::debug!(%error, "events are not told")).ok()?;
+        let events = events.inspect_err(|error| tracing::debug!(%error, "cannot list events")).ok()?;
         refused_pod(&events, Timestamp::now())
     }
 
@@ -285,7 +286,9 @@ impl<'a> Looker<'a> {
     async fn missing_schema(&self) -> Result<Option<String>, ApiError> {
         let Some(name) = &self.database.spec.first_schema else { return Ok(None) };
         let found = self.get::<ConfigMap>(name).await?;
-        Ok(found.is_none().then(|| format!("there is no ConfigMap {name} with the first schema: make it, and the servers start")))
+        Ok(found
+            .is_none()
+            .then(|| format!("there is no ConfigMap {name} with the initial schema: create it so that the servers can start")))
     }
 
     async fn get<K>(&self, name: &str) -> Result<Option<K>, ApiError>
@@ -355,7 +358,7 @@ impl Reach {
 
     async fn backups(&self, pod: &str) -> Option<BackupStatus> {
         let told = agents::backups(*self.addresses.get(pod)?, self.port, &self.trust).await;
-        told.inspect_err(|error| tracing::debug!(%error, pod, "an agent does not tell of its backups")).ok()
+        told.inspect_err(|error| tracing::debug!(%error, pod, "an agent does not report its backup status")).ok()
     }
 
     /// What each agent that answers says of restores.

@@ -19,7 +19,7 @@ use crate::inject::bytes;
 
 /// Annotation of a claim: engine and series of the data on it, `mysql 8.4`.
 pub const DATA: &str = "regent.dev/data";
-/// In an event: a quota leaves no room for a pod or a volume.
+/// The API server's wording when a quota rejects a pod or a volume. The event has no code for it.
 pub const QUOTA: &str = "exceeded quota";
 /// Kubernetes tries again after 17 minutes at the latest, and says it again.
 const STALE: SignedDuration = SignedDuration::from_mins(20);
@@ -243,8 +243,9 @@ pub fn trouble(pods: &[Pod]) -> Option<String> {
             [reason, message].into_iter().flatten().cloned().collect::<Vec<_>>().join(": ")
         };
         let name = pod.name_any();
-        placed.map(|condition| format!("pod {name} finds no node: {}", condition.message.clone().unwrap_or_default())).or_else(
-            || {
+        placed
+            .map(|condition| format!("pod {name} cannot be scheduled: {}", condition.message.clone().unwrap_or_default()))
+            .or_else(|| {
                 stuck
                     .map(|(container, waiting)| {
                         let lacks_image = waiting.reason.as_deref().is_some_and(|reason| reason.contains("Image"));
@@ -256,8 +257,7 @@ pub fn trouble(pods: &[Pod]) -> Option<String> {
                         )
                     })
                     .next()
-            },
-        )
+            })
     })
 }
 
@@ -270,7 +270,7 @@ pub fn refused_pod(events: &[Event], now: Timestamp) -> Option<String> {
     };
     let lately = events.iter().filter_map(|event| Some((said(event)?, event.message.as_deref()?)));
     let (_, words) = lately.filter(|(at, _)| now.duration_since(*at) < STALE).max_by_key(|(at, _)| *at)?;
-    let remedy = if words.contains(QUOTA) { ": ask for a larger quota, or for less of what it names" } else { "" };
+    let remedy = if words.contains(QUOTA) { ": ask for a larger quota, or request less of that resource" } else { "" };
     Some(format!("{words}{remedy}"))
 }
 

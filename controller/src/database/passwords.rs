@@ -18,16 +18,21 @@ use super::observed::ObservedState;
 use super::plan::{Step, server};
 use crate::names::ClusterName;
 
-/// The database was made without it.
-pub(super) const ABSENT: &str = "there is no such account in the data";
 /// Longest time for which old passwords stay good.
 const LONGEST: SignedDuration = SignedDuration::from_hours(24 * 366);
 /// Old passwords end at once.
 const NOW: &str = "now";
 /// How long the old one stays good where nobody said it, s.
 const DAY: u64 = 24 * 3600;
-/// In the status, of an account that has been told.
-const GONE: &str = "its Secret is made anew";
+
+/// Why an account that `status.accounts` lists has no Secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MissingSecret {
+    /// The database was created without the account.
+    NoAccount,
+    /// The account exists, and its Secret was deleted.
+    Deleted,
+}
 
 /// What is to be done for the accounts.
 pub(super) fn steps(database: &Database, cluster: &ClusterName, seen: &ObservedState) -> Vec<Step> {
@@ -43,7 +48,10 @@ fn step(database: &Database, cluster: &ClusterName, seen: &ObservedState, accoun
     let life = seen.view.as_ref().map_or(0, |view| view.life);
     let began = seen.password.as_deref().map(print).unwrap_or_default();
     let known = database.status.as_ref().and_then(|status| status.accounts.get(account.user()));
-    if told.is_none() && known.is_some_and(|words| words != ABSENT) && !is_shared(account) {
+    if told.is_none()
+        && known.is_some_and(|entry| MissingSecret::from_status(entry) == MissingSecret::Deleted)
+        && !is_shared(account)
+    {
         // Somebody has deleted it, and nobody else knows which password is good.
         let (user, next) = (account.user().to_owned(), Some(fresh.clone()));
         return publish(&Told { user, password: fresh, next, asked: asked.to_owned(), began, life, ..Told::default() });
@@ -99,7 +107,9 @@ fn keep(asked: &str) -> Result<u64, String> {
     }
     let time = regent_sys::duration::parse(text).filter(|time| *time <= LONGEST.unsigned_abs());
     let seconds = time.map(|time| time.as_secs()).filter(|seconds| *seconds > 0);
-    seconds.ok_or_else(|| format!("refused: '{text}' is no time: say how long the old passwords stay good, as in 24h, or now"))
+    seconds.ok_or_else(|| {
+        format!("refused: '{text}' is not a valid duration: specify how long the old passwords stay valid, such as 24h, or now")
+    })
 }
 
 /// What has become of the last wish.
@@ -110,13 +120,15 @@ pub(super) fn said(database: &Database, seen: &ObservedState, now: Timestamp) ->
     }
     let says = match keep(asked) {
         Err(refused) => refused,
-        Ok(_) if seen.told.values().any(|told| told.next.is_some() || told.asked != asked) => "they are being changed".to_owned(),
+        Ok(_) if seen.told.values().any(|told| told.next.is_some() || told.asked != asked) => {
+            "password rotation is in progress".to_owned()
+        }
         Ok(_) => {
             let ends = seen.told.values().filter_map(|told| told.old_until.as_deref()?.parse::<Timestamp>().ok());
             match ends.max() {
-                Some(end) if end <= now => format!("the Secrets have new ones; the old ones were good until {end}"),
-                Some(end) => format!("the Secrets have new ones; the old ones are good until {end}"),
-                None => "the Secrets have the only good ones".to_owned(),
+                Some(end) if end <= now => format!("the Secrets have new passwords; the old ones were valid until {end}"),
+                Some(end) => format!("the Secrets have new passwords; the old ones are valid until {end}"),
+                None => "only the passwords in the Secrets are valid".to_owned(),
             }
         }
     };
@@ -130,7 +142,7 @@ pub(super) fn accounts(database: &Database, cluster: &str, seen: &ObservedState)
         let user = account.user().to_owned();
         let words = match seen.told.contains_key(&account) {
             true => Some(format!("Secret {}", account.secret(cluster))),
-            false => known.get(&user).map(|words| if words == ABSENT { ABSENT } else { GONE }.to_owned()),
+            false => known.get(&user).map(|entry| MissingSecret::from_status(entry).message().to_owned()),
         };
         words.map(|words| (user, words))
     };
@@ -140,6 +152,23 @@ pub(super) fn accounts(database: &Database, cluster: &str, seen: &ObservedState)
 /// Whether the cluster's own Secret has its password, too: the agents of MySQL's family log in with it, and it outlives the `Database`.
 pub(super) fn is_shared(account: Account) -> bool {
     account == Account::Application
+}
+
+// === impl MissingSecret ===
+
+impl MissingSecret {
+    fn from_status(entry: &str) -> Self {
+        if entry == Self::NoAccount.message() { Self::NoAccount } else { Self::Deleted }
+    }
+
+    /// The entry in `status.accounts`.
+    pub(super) fn message(self) -> &'static str {
+        match self {
+            // A stored format: released controllers compare the whole string.
+            Self::NoAccount => "there is no such account in the data",
+            Self::Deleted => "its Secret is being recreated",
+        }
+    }
 }
 
 // === impl Told ===
@@ -215,7 +244,7 @@ mod tests {
             "{later:?}"
         );
         let said = said(&database, &seen, NOON.parse().unwrap()).unwrap().says;
-        assert!(said.ends_with("good until 2026-01-02T12:00:00Z"), "{said}");
+        assert!(said.ends_with("valid until 2026-01-02T12:00:00Z"), "{said}");
     }
 
     #[test]
@@ -230,7 +259,7 @@ mod tests {
         database.status = Some(DatabaseStatus { accounts, ..DatabaseStatus::default() });
         let steps = steps_of(&database, &seen);
         assert!(matches!(&steps[..], [Step::Publish(_), Step::Publish(_)]), "its Secret has gone: {steps:?}");
-        let accounts = [("app_owner".to_owned(), ABSENT.to_owned())].into();
+        let accounts = [("app_owner".to_owned(), "there is no such account in the data".to_owned())].into();
         database.status = Some(DatabaseStatus { accounts, ..DatabaseStatus::default() });
         assert!(matches!(&steps_of(&database, &seen)[..], [Step::Publish(_)]));
         assert_eq!(super::accounts(&database, "shop", &seen)["app_read"], "Secret shop-read");

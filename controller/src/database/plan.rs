@@ -270,7 +270,8 @@ fn taken(seen: &ObservedState) -> Finding {
         return Ok(());
     }
     let what = seen.taken.join(", ");
-    let words = format!("{what} of this name exists and was made by somebody else: nothing was changed; choose another name");
+    let words =
+        format!("{what} of this name exists and was not created for this Database: nothing was changed; choose another name");
     Err(("NameTaken", words))
 }
 
@@ -332,7 +333,7 @@ pub(super) fn copies_of(view: &View) -> impl Iterator<Item = &str> {
 
 fn serving(database: &Database, seen: &ObservedState) -> Finding {
     if !database.spec.running {
-        return Err(("Sleeping", "it sleeps: set running: true to wake it".to_owned()));
+        return Err(("Sleeping", "the database is stopped: set running: true to start it".to_owned()));
     }
     if seen.view.as_ref().and_then(server).is_some() {
         return Ok(());
@@ -342,7 +343,10 @@ fn serving(database: &Database, seen: &ObservedState) -> Finding {
         (None, None) => Err(("Starting", "no agent answers yet".to_owned())),
         (None, Some(_)) => Err((
             "NoPrimary",
-            format!("nobody takes writes: kubectl exec {}-0 -c regent-agent -- /regentctl list says why", name(database)),
+            format!(
+                "no primary accepts writes: for the cause, run kubectl exec {}-0 -c regent-agent -- /regentctl list",
+                name(database)
+            ),
         )),
     }
 }
@@ -350,8 +354,10 @@ fn serving(database: &Database, seen: &ObservedState) -> Finding {
 fn redundant(database: &Database, copies: usize) -> Finding {
     let wanted = usize::try_from(database.spec.members).unwrap_or(0);
     match () {
-        () if !database.spec.running => Err(("Sleeping", "it sleeps".to_owned())),
-        () if wanted < 2 => Err(("OneMember", "it has one member, and its loss stops the database: set members: 3".to_owned())),
+        () if !database.spec.running => Err(("Sleeping", "the database is stopped".to_owned())),
+        () if wanted < 2 => {
+            Err(("OneMember", "there is only one member, and its loss stops the database: set members: 3".to_owned()))
+        }
         () if wanted == 2 => Err(("TwoMembers", "with two members the loss of one stops writes: set members: 3".to_owned())),
         () if copies < wanted => Err(("MemberMissing", format!("{copies} of {wanted} members have all data"))),
         () => Ok(()),
@@ -377,11 +383,11 @@ fn settled(database: &Database, seen: &ObservedState, steps: &[Step], now: &str)
         let to = size::written(wanted);
         let words = match claim.wanted > wanted {
             true => format!(
-                "volume {} was to get {}, and gets {to} where Kubernetes takes such a wish back: from 1.32 on",
+                "volume {} requested {}; lowering the request to {to} needs Kubernetes 1.32 or newer",
                 claim.name,
                 size::written(claim.wanted)
             ),
-            false => format!("volume {} is being made larger, to {to}", claim.name),
+            false => format!("volume {} is being expanded to {to}", claim.name),
         };
         return Err(("Growing", words));
     }
@@ -392,8 +398,8 @@ fn settled(database: &Database, seen: &ObservedState, steps: &[Step], now: &str)
         return Err(("WaitsForCopies", words));
     }
     match &seen.set {
-        None => Err(("Starting", "its objects are being made".to_owned())),
-        Some(_) if !steps.iter().all(Step::can_wait) => Err(("Changing", "a change is being made".to_owned())),
+        None => Err(("Starting", "creating the database's objects".to_owned())),
+        Some(_) if !steps.iter().all(Step::can_wait) => Err(("Changing", "applying a change".to_owned())),
         Some(set) if !set.rolled_out => {
             if let Some(words) = rollout::waits(database, now).filter(|_| set.partition >= scale::pods(database, seen)) {
                 return Err(("WaitsForWindow", words));
@@ -402,14 +408,18 @@ fn settled(database: &Database, seen: &ObservedState, steps: &[Step], now: &str)
                 return Err(("WaitsForCopies", words));
             }
             let going = || match set.partition {
-                0 => "pods are being started or replaced, one after the other".to_owned(),
+                0 => "pods are being started or replaced, one at a time".to_owned(),
                 first => format!(
-                    "pod {0}-{first} has been changed first, and the others wait until it has all data: kubectl logs {0}-{first} -c regent-agent says what it does",
+                    "pod {0}-{first} was updated first, and the others wait until it has caught up: see kubectl logs \
+                     {0}-{first} -c regent-agent",
                     name(database)
                 ),
             };
-            let words = seen.trouble.clone().unwrap_or_else(going);
-            Err((if words.contains(QUOTA) { "QuotaExceeded" } else { "RollingOut" }, words))
+            Err(match &seen.trouble {
+                Some(trouble) if trouble.contains(QUOTA) => ("QuotaExceeded", trouble.clone()),
+                Some(trouble) => ("RollingOut", trouble.clone()),
+                None => ("RollingOut", going()),
+            })
         }
         Some(_) => Ok(()),
     }
@@ -470,7 +480,7 @@ impl Plan {
     /// The data have no such account, and it is not asked for again.
     #[must_use]
     pub fn without(mut self, account: Account) -> Self {
-        self.status.accounts.insert(account.user().to_owned(), passwords::ABSENT.to_owned());
+        self.status.accounts.insert(account.user().to_owned(), passwords::MissingSecret::NoAccount.message().to_owned());
         self
     }
 

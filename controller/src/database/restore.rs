@@ -18,9 +18,10 @@ use super::rollout;
 /// Annotation: the instant to which the database goes back (2026-11-21T10:00:00Z), `latest`, or `before` and a transaction; then `undo` or
 /// `done`. Behind a `/` anything that makes it another wish than the last one.
 pub const RESTORE: &str = "regent.dev/restore";
-const AGAIN: &str = "refused: it was asked for before, and each wish counts once: write /2 behind it if it is meant";
-const UNHEARD: &str = "restores nothing, and whether it has heard of this wish is not known: write /2 behind it to ask again, or say none to forget it";
-const REPLACED: &str = "was asked for another restore meanwhile, and how this one has ended is not known";
+const AGAIN: &str = "refused: this value was requested before, and each value runs only once: append /2 to repeat it";
+const UNHEARD: &str =
+    "is not restoring, and may not have received this request: append /2 to repeat it, or set none to discard it";
+const REPLACED: &str = "has since received another restore request, so the outcome of this one is unknown";
 /// So many wishes are remembered.
 const EARLIER: usize = 50;
 
@@ -67,7 +68,7 @@ fn answer(database: &Database, seen: &ObservedState) -> (Vec<Step>, Option<Broug
     };
     let ended = |says: &str| (Vec::new(), noted("", says, true));
     if database.status.is_none() {
-        return ended("it was there when the database was made, and counts for nothing");
+        return ended("ignored: it was already set when the database was created");
     }
     if earlier.iter().any(|one| one == asked) {
         return match &known {
@@ -81,38 +82,40 @@ fn answer(database: &Database, seen: &ObservedState) -> (Vec<Step>, Option<Broug
     match (to == Some(RestoreWish::Undo), at_it, begun) {
         // That one is followed on.
         (false, Some(pod), _) => {
-            let says = format!("refused: a restore is under way, which {} gives up", next(database, "undo"));
+            let says = format!("refused: a restore is in progress; {} cancels it", next(database, "undo"));
             return (Vec::new(), noted(pod, &says, false));
         }
         // Without it, undo would mean the restore before, and two members might restore at a time.
         (undo, None, Some(begun)) if undo || (to.is_some() && !seen.restores.contains_key(&begun.by)) => {
-            let says =
-                "refused: the member that restores tells nothing: ask again when it does, or say none to forget that restore";
+            let says = "refused: the restoring member does not report its status: retry when it does, or set none to stop \
+                tracking that restore";
             return (Vec::new(), still(begun, says));
         }
         _ => {}
     }
     let Some(to) = to else {
-        return ended("refused: say an instant (2026-11-21T10:00:00Z), latest, or before and a transaction; then undo or done");
+        return ended(
+            "refused: specify a point in time (2026-11-21T10:00:00Z), latest, or before and a transaction; afterwards undo or \
+             done",
+        );
     };
     // Pods of PostgreSQL have the programs for both.
     let parts = database.spec.engine != Engine::Postgres && rollout::is_between(database, seen);
     if parts && to != RestoreWish::Done && at_it.is_none() {
         return ended(
-            "refused: one member tries another series of servers, and the others could not read its data: finish the upgrade, or take it back",
+            "refused: one member is testing another major version, and the others could not read its data: finish the upgrade, \
+             or roll it back",
         );
     }
     let by = members(seen, &to);
     let Some(first) = by.first() else {
         return ended(match to {
-            RestoreWish::Undo | RestoreWish::Done => {
-                "refused: nothing is kept of the time before a restore, and none is under way"
-            }
-            _ => "refused: no member answers that could do it",
+            RestoreWish::Undo | RestoreWish::Done => "refused: no pre-restore data is retained, and no restore is in progress",
+            _ => "refused: no member that could restore is reachable",
         });
     };
     let over = to == RestoreWish::Done;
-    let noted = noted(first, if over { "what was kept of the time before is removed" } else { "it begins" }, over);
+    let noted = noted(first, if over { "deleting the pre-restore data" } else { "starting" }, over);
     (by.into_iter().map(|pod| Step::BringBack { pod, to: to.clone() }).collect(), noted)
 }
 
@@ -219,14 +222,14 @@ fn follow(known: BroughtBack, told: &BTreeMap<String, Told>) -> BroughtBack {
     let says = match (status.over, status.error.as_str()) {
         (false, _) => format!("{}: {}", known.by, status.doing),
         (true, "") => format!(
-            "the database has {}: look at it. {} removes what {} keeps of the time before, {} brings it back",
+            "the database now has {}: check the data. {} deletes the pre-restore data on {}, {} rolls back to it",
             status.wish,
             unused(Some(&known), "done"),
             known.by,
             unused(Some(&known), "undo")
         ),
         (true, error) if wish(&known.asked) == Some(RestoreWish::Undo) => error.to_owned(),
-        (true, error) => format!("it has failed, and the database has the data that it had: {error}"),
+        (true, error) => format!("the restore failed, and the data is unchanged: {error}"),
     };
     BroughtBack { says, over: status.over, number: status.id.clone(), ..known }
 }
@@ -315,10 +318,10 @@ mod tests {
             [("shop-2".to_owned(), Told { status: Some(status), kept: true })].into()
         };
         let unheard = follow(known.clone(), &told("1", true));
-        assert!(!unheard.over && unheard.says.contains("write /2 behind it"), "{unheard:?}");
+        assert!(!unheard.over && unheard.says.contains("append /2"), "{unheard:?}");
         let begun = follow(known, &told("2", false));
         assert_eq!((begun.over, begun.number.as_str()), (false, "2"));
-        assert!(follow(begun.clone(), &told("2", true)).says.contains("look at it"));
+        assert!(follow(begun.clone(), &told("2", true)).says.contains("check the data"));
         assert!(follow(begun, &told("3", true)).says.contains("another restore"));
         let by_older = BroughtBack { by: "shop-2".to_owned(), ..BroughtBack::default() };
         assert!(follow(by_older, &told("", true)).over, "an older agent names none");
@@ -344,7 +347,7 @@ mod tests {
         database.status = Some(DatabaseStatus::default());
         let seen = healthy(&database);
         let (steps, noted) = ask(&mut database, &seen, "undo");
-        assert!(steps.is_empty() && noted.says.contains("nothing is kept"), "{noted:?}");
+        assert!(steps.is_empty() && noted.says.contains("no pre-restore data is retained"), "{noted:?}");
     }
 
     #[test]

@@ -64,14 +64,15 @@ pub(super) fn course(database: &Database, seen: &ObservedState, now: &str) -> Co
     let shared = new.len().min(old.len());
     if new[..shared] < old[..shared] {
         let words = format!(
-            "the servers have {has}, and their data cannot go back to {wanted}: {}",
+            "the servers run {has}, and their data cannot be downgraded to {wanted}: {}",
             postgres::way_back(database, seen, &wanted)
         );
         return refused(database, seen, &tag, has, ("VersionTooLow", words));
     }
     if spec.engine != Engine::Postgres && wanted != tag && new.len() == 1 && old.len() > 1 && new[0] == old[0] {
         let words = format!(
-            "`version: \"{wanted}\"` may be another series at each start of a pod, and its servers change the data for good: say `version: \"{}.{}\"`",
+            "`version: \"{wanted}\"` can resolve to another major version at any pod start, which changes the data \
+             irreversibly: set `version: \"{}.{}\"`",
             old[0], old[1]
         );
         return refused(database, seen, &tag, has, ("VersionUnclear", words));
@@ -190,8 +191,9 @@ pub(super) fn held_up(database: &Database, seen: &ObservedState) -> Option<Strin
     let waits = seen.set.as_ref().is_some_and(|set| set.partition > next) && !seen.renewed.contains(&next) && !missing.is_empty();
     waits.then(|| {
         format!(
-            "{name}-{next} is replaced when {} has all data again; a pod that an earlier change has broken comes back as it was when it is deleted. \
-             Where only this change can mend it, and writes may stop for that: kubectl annotate database {name} --overwrite {ANYWAY}={}",
+            "{name}-{next} is replaced when {} has caught up; deleting a pod that an earlier change broke recreates it with \
+             its previous template. If only this change can repair it and you accept that writes may stop, run kubectl \
+             annotate database {name} --overwrite {ANYWAY}={}",
             missing.join(", "),
             database.metadata.generation.unwrap_or(0)
         )
@@ -216,12 +218,10 @@ pub(super) fn way(database: &Database, seen: &ObservedState, made_of: &str, part
 pub(super) fn waits(database: &Database, now: &str) -> Option<String> {
     let text = database.spec.restarts.as_deref()?;
     let Some(window) = Window::read(text) else {
-        return Some(format!(
-            "`restarts: {text}` names no time zone that there is: write it as in Sun 02:00-05:00 Europe/Berlin"
-        ));
+        return Some(format!("`restarts: {text}` has no known time zone: use the form Sun 02:00-05:00 Europe/Berlin"));
     };
     let open = now.parse().is_ok_and(|now| window.is_open(now));
-    (!open).then(|| format!("a change waits for its window, {text}: remove `restarts` to have it now"))
+    (!open).then(|| format!("a change is waiting for the maintenance window, {text}: remove `restarts` to apply it now"))
 }
 
 fn is_down(database: &Database, seen: &ObservedState, now: &str) -> bool {

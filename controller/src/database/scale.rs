@@ -18,14 +18,18 @@ pub(super) fn pods(database: &Database, seen: &ObservedState) -> i32 {
 /// Why there are not more of them.
 pub(super) fn in_the_way(seen: &ObservedState) -> Option<String> {
     let claims = Some(seen.in_the_way.join(", ")).filter(|claims| !claims.is_empty())?;
-    Some(format!("a new member would mount {claims}, which is somebody else's: there are more members once that is gone"))
+    Some(format!(
+        "a new member would mount {claims}, which does not belong to this Database: scaling up continues once that is gone"
+    ))
 }
 
 /// Why pods stay that are not wanted any more.
 pub(super) fn waits(database: &Database, seen: &ObservedState) -> Option<String> {
     let lacking = lacking(database, seen).filter(|_| database.spec.running)?;
     let (name, members) = (name(database), database.spec.members);
-    Some(format!("the pods from {name}-{members} on go when all that stay have all data: {name}-{lacking} has not"))
+    Some(format!(
+        "pods {name}-{members} and higher are removed when all remaining members have caught up: {name}-{lacking} has not"
+    ))
 }
 
 /// The first pod that stays without a copy, while others shall go.

@@ -45,10 +45,10 @@ pub(super) fn step(database: &Database, seen: &ObservedState, now: Timestamp) ->
         };
     }
     if database.status.is_none() {
-        return (None, done("it was there when the database was made, and counts for nothing"));
+        return (None, done("ignored: it was already set when the database was created"));
     }
     let Some((view, primary)) = seen.view.as_ref().zip(primary) else {
-        return (None, done("refused: nobody serves; ask again when somebody does"));
+        return (None, done("refused: there is no primary; retry when there is one"));
     };
     let to = asked.split('/').next().unwrap_or_default();
     if to == primary {

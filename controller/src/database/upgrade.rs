@@ -60,7 +60,7 @@ pub(super) fn course(database: &Database, seen: &ObservedState, change: Change<'
     let engine = database.spec.engine.kind();
     if let Some(first) = versions.and_then(|(has, wanted)| by_way_of(engine, has, wanted)) {
         let first = format!("{}.{}", first.0, first.1);
-        let words = format!("data of {has} come to {wanted} only by way of {first}: say `version: \"{first}\"` first");
+        let words = format!("an upgrade from {has} to {wanted} must go through {first}: set `version: \"{first}\"` first");
         return refused(database, seen, tag, has, ("VersionTooFar", words));
     }
     let from = match same_series(database, tag, has) {
@@ -74,7 +74,7 @@ pub(super) fn course(database: &Database, seen: &ObservedState, change: Change<'
     let mut course = match stage(database, seen, change, &upgrade, now) {
         Stage::Saves => {
             let record = catalog::record(database, &backup_of(database, &upgrade));
-            let words = format!("{wanted} waits for a backup, which is being made");
+            let words = format!("the upgrade to {wanted} is waiting for a running backup");
             Course { steps: vec![Step::Apply(record)], ..Course::stay(upgrade.from.clone(), ("UpgradeWaits", words)) }
         }
         Stage::Waits(words) => Course::stay(upgrade.from.clone(), ("UpgradeWaits", words)),
@@ -84,10 +84,11 @@ pub(super) fn course(database: &Database, seen: &ObservedState, change: Change<'
         Stage::Goes => Course::plain(wanted.to_owned()),
     };
     upgrade.says = match &course.finding {
-        Ok(()) => format!("the servers get {wanted} one after the other, the primary last"),
+        Ok(()) => format!("upgrading the servers to {wanted} one at a time, the primary last"),
         Err(("WaitsForWord", words)) => {
             format!(
-                "{words}. If the others fail before that and it becomes primary, they get {wanted} as well: nobody could follow it"
+                "{words}. If the others fail first and it becomes primary, they are upgraded to {wanted} too: otherwise they \
+                 could not replicate from it"
             )
         }
         Err((_, words)) => words.clone(),
@@ -102,7 +103,7 @@ fn stage(database: &Database, seen: &ObservedState, change: Change<'_>, upgrade:
     match (database.spec.running, begun) {
         // Kubernetes rolls out everything while there are no pods.
         (false, true) if decided => Stage::Goes,
-        (false, _) => Stage::Waits(format!("{} waits until the database is awake", change.wanted)),
+        (false, _) => Stage::Waits(format!("the upgrade to {} is waiting: the database is stopped", change.wanted)),
         (true, true) => tried(database, seen, change.wanted, decided, now),
         (true, false) => begins(database, seen, change.wanted, decided, upgrade),
     }
@@ -110,13 +111,13 @@ fn stage(database: &Database, seen: &ObservedState, change: Change<'_>, upgrade:
 
 /// No server has the new series yet.
 fn begins(database: &Database, seen: &ObservedState, wanted: &str, decided: bool, upgrade: &Upgrade) -> Stage {
-    let (spec, waits) = (&database.spec, |words: String| Stage::Waits(format!("{wanted} waits: {words}")));
+    let (spec, waits) = (&database.spec, |words: String| Stage::Waits(format!("the upgrade to {wanted} is waiting: {words}")));
     let Some(view) = seen.view.as_ref().filter(|view| server(view).is_some()) else {
         // It was taken back too late: these servers never start again.
-        return if has_gone(seen, "") { Stage::Goes } else { waits("it begins when somebody serves".to_owned()) };
+        return if has_gone(seen, "") { Stage::Goes } else { waits("there is no primary".to_owned()) };
     };
     if restore::is_open(database) {
-        return waits("a restore is under way, and `status.restore` tells how far it is".to_owned());
+        return waits("a restore is in progress; see `status.restore`".to_owned());
     }
     if database.saves().is_some() {
         let id = backup_of(database, upgrade);
@@ -124,18 +125,19 @@ fn begins(database: &Database, seen: &ObservedState, wanted: &str, decided: bool
             None => return Stage::Saves,
             Some(record) if record.id().is_none() => {
                 let says = record.state().says;
-                return waits(format!("a backup is made before{}{says}", if says.is_empty() { "" } else { ": " }));
+                return waits(format!("a backup must complete first{}{says}", if says.is_empty() { "" } else { ": " }));
             }
             Some(_) => {}
         }
     }
     if copies_of(view).count() < usize::try_from(scale::pods(database, seen)).unwrap_or(0) {
-        return waits("it begins when all members have all data".to_owned());
+        return waits("not all members have caught up".to_owned());
     }
     if spec.members < 2 && !decided {
         let name = name(database);
         return waits(format!(
-            "there is no replica that could try it, and only a backup leads back: kubectl annotate database {name} --overwrite {UPGRADE}={wanted} upgrades the only server"
+            "there is no replica to test it on, and a rollback needs a backup: kubectl annotate database {name} --overwrite \
+             {UPGRADE}={wanted} upgrades the only server"
         ));
     }
     Stage::Tries("RollingOut", first_words(database, seen, wanted, &upgrade.from))
@@ -166,7 +168,9 @@ fn tried(database: &Database, seen: &ObservedState, wanted: &str, decided: bool,
         (true, false, _) => Stage::Tries(
             "WaitsForWord",
             format!(
-                "{pod} has {wanted} and follows: look at it. kubectl annotate database {name} --overwrite {UPGRADE}={wanted} upgrades the others, and then only a backup leads back; `version: \"{from}\"` takes it back"
+                "{pod} runs {wanted} and is replicating: check it. kubectl annotate database {name} --overwrite \
+                 {UPGRADE}={wanted} upgrades the others, after which a rollback needs a backup; `version: \"{from}\"` rolls \
+                 back now"
             ),
         ),
         (true, true, Some(words)) => Stage::Tries("WaitsForWindow", words),
@@ -182,11 +186,12 @@ fn first_words(database: &Database, seen: &ObservedState, wanted: &str, from: &s
     let pod = last_of(database, seen);
     if scale::pods(database, seen) < 2 {
         return format!(
-            "pod {pod} gets {wanted}, and then only a backup leads back: kubectl logs {pod} -c regent-agent says what it does"
+            "upgrading pod {pod} to {wanted}, after which a rollback needs a backup: see kubectl logs {pod} -c regent-agent"
         );
     }
     format!(
-        "pod {pod} gets {wanted} first, and the others wait until it has all data: kubectl logs {pod} -c regent-agent says what it does, and `version: \"{from}\"` takes it back"
+        "upgrading pod {pod} to {wanted} first, and the others wait until it has caught up: see kubectl logs {pod} -c \
+         regent-agent; `version: \"{from}\"` rolls back"
     )
 }
 

@@ -23,8 +23,8 @@ pub(crate) enum Adoption {
 
 /// The annotation [`names::EXISTING_DATA`]; `None`: it is left where it is.
 pub(crate) fn read(value: &str) -> Result<Option<Adoption>, Refusal> {
-    let wanted = "say adopt: the cluster begins with it; leave, once it is dumped: Regent begins with an empty one beside it; or return: an \
-         adopted one goes back to its own server";
+    let wanted = "use adopt (bootstrap the cluster from the existing database), leave (start an empty database beside it; dump \
+        it first) or return (give an adopted database back to its original server)";
     match value {
         "leave" => Ok(None),
         "adopt" => Ok(Some(Adoption::Adopt)),
@@ -50,7 +50,7 @@ pub(crate) fn of_several(request: &Value) -> Option<Refusal> {
 pub(crate) fn of_owned(adoption: Option<Adoption>, owned: &[String]) -> Option<String> {
     (adoption == Some(Adoption::Adopt) && !owned.is_empty()).then(|| {
         format!(
-            "the arguments {} are Regent's own, and count for the old server alone: remove them with the annotation",
+            "the arguments {} are managed by Regent and apply only to the old server: remove them together with the annotation",
             owned.join(", ")
         )
     })

@@ -131,7 +131,7 @@ impl Annotations {
         };
         for (name, value) in all {
             match name.as_str() {
-                ENGINE => read.engine = Some(value.parse().map_err(|_| bad(ENGINE, value, "say mysql, mariadb or postgres"))?),
+                ENGINE => read.engine = Some(value.parse().map_err(|_| bad(ENGINE, value, "use mysql, mariadb or postgres"))?),
                 ENTRYPOINT => read.entrypoint = Some(entrypoint(value)?),
                 DATA_DIR => read.data_dir = Some(data_dir(value)?),
                 CONTAINER => read.container = Some(value.clone()),
@@ -155,11 +155,12 @@ impl Annotations {
             }
         }
         if read.move_in.is_some() && (read.adoption.is_some() || read.backups.origin.is_some()) {
-            let wanted = "a cluster begins with one database: take this away, or regent.dev/existing-data and regent.dev/from";
+            let wanted = "a cluster can have only one data source: remove this annotation, or regent.dev/existing-data and \
+                regent.dev/from";
             return Err(bad(move_in::SECRET, &all[move_in::SECRET], wanted));
         }
         if read.adoption.is_some() && read.backups.origin.is_some() {
-            let wanted = "a cluster begins with one database: take this away, or regent.dev/from";
+            let wanted = "a cluster can have only one data source: remove this annotation, or regent.dev/from";
             return Err(bad(names::EXISTING_DATA, &all[names::EXISTING_DATA], wanted));
         }
         Ok(read)
@@ -174,7 +175,7 @@ fn entrypoint(value: &str) -> Result<Vec<String>, Refusal> {
     let words: Option<Vec<String>> = serde_json::from_str(value).ok();
     let good = words.filter(|words| words.first().is_some_and(|program| !program.is_empty()));
     good.ok_or_else(|| {
-        bad(ENTRYPOINT, value, "give a JSON array of words with the server's program first, for example [\"mysqld\"]")
+        bad(ENTRYPOINT, value, "use a JSON array of strings with the server binary first, for example [\"mysqld\"]")
     })
 }
 
@@ -203,7 +204,7 @@ fn settings(value: &str) -> Result<String, Refusal> {
 }
 
 fn server_settings(value: &str) -> Result<BTreeMap<String, String>, Refusal> {
-    let wanted = "give a JSON object of texts, for example {\"max_connections\": \"500\"}";
+    let wanted = "use a JSON object of strings, for example {\"max_connections\": \"500\"}";
     serde_json::from_str(value).map_err(|_| bad(SERVER_SETTINGS, value, wanted))
 }
 
@@ -217,11 +218,11 @@ fn slice_port(value: &str) -> Result<SlicePort, Refusal> {
 }
 
 fn truth(name: &'static str, value: &str) -> Result<bool, Refusal> {
-    value.parse().map_err(|_| bad(name, value, "say \"true\" or \"false\""))
+    value.parse().map_err(|_| bad(name, value, "use \"true\" or \"false\""))
 }
 
 fn repoint(value: &str) -> Result<Repoint, Refusal> {
     let all = [Repoint::EndpointSlice, Repoint::ServiceSelector, Repoint::PodLabel];
     let found = all.into_iter().find(|repoint| repoint.as_str() == value);
-    found.ok_or_else(|| bad(REPOINT, value, "say endpointSlice, serviceSelector or podLabel"))
+    found.ok_or_else(|| bad(REPOINT, value, "use endpointSlice, serviceSelector or podLabel"))
 }

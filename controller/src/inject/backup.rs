@@ -76,7 +76,7 @@ pub(crate) const SCRATCH: &str = "regent-scratch";
 pub(crate) const SCRATCH_FOLDER: &str = "/scratch";
 
 const KINDS: &str =
-    "say s3://bucket/path, gs://bucket/path, az://container/path, or file:///backups for a volume named regent-backup";
+    "use s3://bucket/path, gs://bucket/path, az://container/path, or file:///backups for a volume named regent-backup";
 
 /// Reads them. The store itself is not asked: that is for the pod, which has the keys.
 pub(crate) fn read(all: &BTreeMap<String, String>) -> Result<Backups, Refusal> {
@@ -86,7 +86,7 @@ pub(crate) fn read(all: &BTreeMap<String, String>) -> Result<Backups, Refusal> {
             if let Some(name) =
                 [SECRET, KEY, INTERVAL, AT, DRILL_AT, KEEP, MEMORY].into_iter().find(|name| all.contains_key(*name))
             {
-                return Err(bad(name, &all[name], format!("without {STORE} there are no backups: {KINDS} there")));
+                return Err(bad(name, &all[name], format!("backups need the annotation {STORE}: {KINDS}")));
             }
             None
         }
@@ -108,7 +108,7 @@ fn volume(all: &BTreeMap<String, String>, text: &str, kept: Option<&Kept>) -> Re
     let Some(snapshot) = text.strip_prefix(SNAPSHOT) else { return origin(all, text, kept) };
     let (id, log) = snapshot.split_once('+').map_or((snapshot, None), |(id, log)| (id, Some(log)));
     if id.is_empty() || !id.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
-        return Err(bad(FROM, text, "say snapshot: and the identity of a Backup that is a snapshot"));
+        return Err(bad(FROM, text, "use snapshot: followed by the ID of a snapshot Backup"));
     }
     let log = log.map(|log| origin(all, log, kept)).transpose()?;
     Ok(Origin { snapshot: Some(id.to_owned()), ..log.unwrap_or_default() })
@@ -140,7 +140,7 @@ fn kept(all: &BTreeMap<String, String>, url: &str) -> Result<Kept, Refusal> {
     }
     let memory = all.get(MEMORY).map(|text| {
         let number = text.strip_suffix("Mi").or_else(|| text.strip_suffix("Gi")).and_then(|number| number.parse::<u32>().ok());
-        number.filter(|number| *number > 0).map(|_| text.clone()).ok_or_else(|| bad(MEMORY, text, "say, for example, 1Gi"))
+        number.filter(|number| *number > 0).map(|_| text.clone()).ok_or_else(|| bad(MEMORY, text, "use a size such as 1Gi"))
     });
     Ok(Kept {
         place: Place { url: url.to_owned(), secret: secret(all, SECRET)?, key: secret(all, KEY)? },
@@ -151,7 +151,8 @@ fn kept(all: &BTreeMap<String, String>, url: &str) -> Result<Kept, Refusal> {
 
 /// `s3://bucket/path/NAMESPACE/CLUSTER?at=…`: the folder that a cluster has in its store, and an instant.
 fn origin(all: &BTreeMap<String, String>, text: &str, kept: Option<&Kept>) -> Result<Origin, Refusal> {
-    let wanted = "say the store, the cluster's name in it and, if it is not to be the latest, an instant: s3://bucket/path/NAMESPACE/shop?at=2026-11-21T10:00:00Z";
+    let wanted = "specify the backup repository, the cluster's name in it and optionally a point in time (default: latest): \
+        s3://bucket/path/NAMESPACE/shop?at=2026-11-21T10:00:00Z";
     let (folder, query) = text.split_once('?').unwrap_or((text, ""));
     let parts =
         folder.trim_end_matches('/').rsplit_once('/').filter(|(store, cluster)| !store.ends_with('/') && !cluster.is_empty());
@@ -165,7 +166,7 @@ fn origin(all: &BTreeMap<String, String>, text: &str, kept: Option<&Kept>) -> Re
                 wish = vec!["--at".to_owned(), at.to_owned()];
             }
             Some(("at", _)) if wish.is_empty() => {
-                let example = "`at` is no instant: say, for example, 2026-11-21T10:00:00Z, always with the time zone";
+                let example = "`at` is not a valid time: use the form 2026-11-21T10:00:00Z, always with the time zone";
                 return Err(bad(FROM, text, example));
             }
             Some(("before", transaction)) if wish.is_empty() && !transaction.is_empty() => {
@@ -211,7 +212,7 @@ fn check_time(name: &'static str, text: &str) -> Result<(), Refusal> {
     if good {
         Ok(())
     } else {
-        Err(bad(name, text, "say, for example, \"02:30 Europe/Berlin\", or a line of cron: \"30 2 * * 1-5\""))
+        Err(bad(name, text, "use a time such as \"02:30 Europe/Berlin\", or a cron expression: \"30 2 * * 1-5\""))
     }
 }
 
@@ -223,7 +224,7 @@ fn keep(text: &str) -> Result<Value, Refusal> {
         let number = unit.and_then(|(letter, name)| Some((name, word.strip_suffix(letter)?.parse::<u32>().ok()?)));
         match number.filter(|(name, number)| (*name, *number) != ("days", 0)) {
             Some((name, number)) => keep[name] = json!(number),
-            None => return Err(bad(KEEP, text, "say days, weeks and months, for example \"7d 4w 12m\"; at least one day")),
+            None => return Err(bad(KEEP, text, "specify days, weeks and months, for example \"7d 4w 12m\"; at least one day")),
         }
     }
     Ok(keep)
@@ -252,7 +253,8 @@ impl Backups {
             return Ok(());
         }
         let wanted = format!(
-            "a directory is for all pods together: add a volume named {VOLUME} to the pod template, which they share (NFS, or a claim with ReadWriteMany; no volumeClaimTemplate)"
+            "all pods must share a backup directory: add a shared volume named {VOLUME} to the pod template (NFS, or a claim \
+             with ReadWriteMany; no volumeClaimTemplate)"
         );
         Err(bad(name, &place.url, wanted))
     }

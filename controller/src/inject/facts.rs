@@ -102,8 +102,8 @@ pub struct Facts {
 }
 
 /// Said of a volume that cannot be looked at before the pod runs.
-const HIDDEN_FOLDER: &str = "the data folder depends on the pod (subPathExpr): a database that is there already is not noticed, and an \
-     empty one begins beside it; use subPath, or make sure that the volumes are new";
+const HIDDEN_FOLDER: &str = "the data directory depends on the pod (subPathExpr): an existing database is not detected, and an \
+    empty one is created beside it; use subPath, or make sure that the volumes are new";
 
 // === impl Facts ===
 
@@ -154,7 +154,7 @@ impl Facts {
         warnings.extend(same_user(spec, place, account.uid));
         // Pods had them before anybody asked.
         let left_out = settings.iter().filter_map(|(name, value)| server_settings::check_run(engine, name, value).err());
-        warnings.extend(left_out.map(|runs| format!("this does not count: {runs}")));
+        warnings.extend(left_out.map(|runs| format!("this is ignored: {runs}")));
         warnings.extend(adoption::of_owned(annotations.adoption, &owned));
         if data.folder.is_none() && !annotations.leaves_data {
             warnings.push(HIDDEN_FOLDER.to_owned());
@@ -310,7 +310,7 @@ const CONFIGURATION: &[&str] = &[
 fn warnings(container: &Container, spec: &PodSpec, engine: EngineKind, unknown: &[String], given: &Given) -> Vec<String> {
     let mut warnings = given.warnings.clone();
     for name in unknown {
-        warnings.push(format!("the annotation {name} means nothing to Regent"));
+        warnings.push(format!("the annotation {name} is unknown to Regent"));
     }
     let probes = [&container.liveness_probe, &container.readiness_probe, &container.startup_probe];
     if container.lifecycle.is_some() || probes.into_iter().any(Option::is_some) {
@@ -322,14 +322,15 @@ fn warnings(container: &Container, spec: &PodSpec, engine: EngineKind, unknown: 
     }
     if spec.share_process_namespace == Some(true) {
         warnings.push(
-            "shareProcessNamespace lets the database's container end the agent, and take the supervisor's place: leave it out"
+            "shareProcessNamespace lets the database container kill the agent and impersonate the supervisor: remove it"
                 .to_owned(),
         );
     }
     let policy = spec.security_context.as_ref().and_then(|context| context.fs_group_change_policy.as_deref());
     if engine == EngineKind::Postgres && policy == Some("Always") {
         warnings.push(
-            "fsGroupChangePolicy becomes OnRootMismatch: Always opens the data directory to its group at each start of the pod, which PostgreSQL refuses"
+            "fsGroupChangePolicy becomes OnRootMismatch: Always opens the data directory to its group at each start of the \
+             pod, which PostgreSQL refuses"
                 .to_owned(),
         );
     }

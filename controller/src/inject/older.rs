@@ -38,10 +38,10 @@ pub(crate) fn read(all: &BTreeMap<String, String>) -> Result<Option<String>, Ref
 pub(crate) fn check(image: Option<&String>, engine: EngineKind, own: &str) -> Result<(), Refusal> {
     match image {
         Some(image) if engine != EngineKind::Postgres => {
-            Err(bad(image, "only PostgreSQL needs the programs of an older version: take it away"))
+            Err(bad(image, "only PostgreSQL needs the binaries of an older version: remove the annotation"))
         }
         Some(image) if major(image).is_some_and(|version| Some(version) == major(own)) => {
-            Err(bad(image, "the database's own image has the same major version, and serves these data: take it away"))
+            Err(bad(image, "the database image has the same major version and can run on this data: remove the annotation"))
         }
         _ => Ok(()),
     }

@@ -12,7 +12,8 @@ pub enum Refusal {
     Unreadable(String),
     /// Not of a StatefulSet: no stable name, no volume of its own.
     #[error(
-        "only pods of a StatefulSet can be members: move the label regent.dev/inject to a StatefulSet's pod template, or remove it"
+        "only pods of a StatefulSet can be members: move the label regent.dev/inject to a StatefulSet's pod template, or \
+         remove it"
     )]
     NotOfStatefulSet,
     /// The cluster cannot have this name.
@@ -20,7 +21,9 @@ pub enum Refusal {
     ClusterName(#[from] BadClusterName),
     /// No container looks like a database.
     #[error(
-        "no container runs a known database image ({images}): remove the label regent.dev/inject, or add the annotations regent.dev/container (its name), regent.dev/engine (mysql, mariadb or postgres) and regent.dev/entrypoint (JSON, for example [\"mysqld\"])"
+        "no container runs a known database image ({images}): remove the label regent.dev/inject, or add the annotations \
+         regent.dev/container (its name), regent.dev/engine (mysql, mariadb or postgres) and regent.dev/entrypoint (JSON, for \
+         example [\"mysqld\"])"
     )]
     NoDatabaseContainer {
         /// The images that there are.
@@ -35,14 +38,16 @@ pub enum Refusal {
         containers: String,
     },
     /// Several containers may be meant.
-    #[error("several containers may be the database ({containers}): say which by the annotation regent.dev/container")]
+    #[error("several containers may be the database ({containers}): select one with the annotation regent.dev/container")]
     SeveralCandidates {
         /// Their names.
         containers: String,
     },
     /// The image's entrypoint is not known.
     #[error(
-        "container '{container}' runs {image}, whose entrypoint is not known: add the annotations regent.dev/engine (mysql, mariadb or postgres), regent.dev/entrypoint (JSON: the server's program and its first arguments, for example [\"mysqld\"]) and regent.dev/data-dir (where the image keeps its data)"
+        "container '{container}' runs {image}, whose entrypoint is not known: add the annotations regent.dev/engine (mysql, \
+         mariadb or postgres), regent.dev/entrypoint (JSON: the server binary and its first arguments, for example \
+         [\"mysqld\"]) and regent.dev/data-dir (the image's data directory)"
     )]
     UnknownImage {
         /// The container.
@@ -52,7 +57,8 @@ pub enum Refusal {
     },
     /// Something else than the server is started.
     #[error(
-        "container '{container}' starts {command}, and which server that runs is not known: say it by the annotation regent.dev/entrypoint (JSON: the server's program and its first arguments)"
+        "container '{container}' starts {command}, which is not a known server: set the annotation regent.dev/entrypoint \
+         (JSON: the server binary and its first arguments)"
     )]
     UnknownCommand {
         /// The container.
@@ -62,7 +68,8 @@ pub enum Refusal {
     },
     /// The arguments need a value that the pod itself does not tell.
     #[error(
-        "the arguments of container '{container}' use $({variable}), which comes from a Secret, a ConfigMap or a field: write the value itself there, or as a literal variable"
+        "the arguments of container '{container}' use $({variable}), which comes from a Secret, a ConfigMap or a field: write \
+         the value itself there, or as a literal variable"
     )]
     HiddenVariable {
         /// The container.
@@ -85,22 +92,29 @@ pub enum Refusal {
     ServerSetting(#[from] BadServerSetting),
     /// A database without Regent runs already.
     #[error(
-        "a database runs here without Regent, which begins with an empty one of its own and serves the old data no more: to begin with this one, add the annotation regent.dev/existing-data: adopt to the pod template; to begin with an empty one, dump it first, then add the annotation regent.dev/existing-data: leave to the pod template"
+        "a database runs here without Regent, and Regent would start an empty one instead of serving its data: to keep the \
+         data, add the annotation regent.dev/existing-data: adopt to the pod template; to start empty, dump it first, then add \
+         the annotation regent.dev/existing-data: leave to the pod template"
     )]
     ExistingData,
     /// A running cluster would become servers that know nothing of one another.
     #[error(
-        "the label regent.dev/inject would go while the cluster runs: its pods would come back as single servers, on what their volumes held before Regent, and take writes beside it; if that is meant, scale the StatefulSet to 0 (its persistentVolumeClaimRetentionPolicy must not delete the volumes), take the label away, and scale it up"
+        "cannot remove the label regent.dev/inject while the cluster runs: its pods would restart as standalone servers on \
+         their pre-Regent data and accept writes alongside the cluster; if that is intended, scale the StatefulSet to 0 (its \
+         persistentVolumeClaimRetentionPolicy must not delete the volumes), remove the label, and scale it up"
     )]
     LeavesRegent,
     /// The same of a cluster that began with the database that was there.
     #[error(
-        "the label regent.dev/inject would go while the cluster runs, and the old server would not find its data, which Regent has adopted: with one replica left, set the annotation regent.dev/existing-data: return on the pod template; once that pod runs, the data are back, and label and annotation can go"
+        "cannot remove the label regent.dev/inject while the cluster runs: the old server would not find its data, which \
+         Regent has adopted; scale to one replica and set the annotation regent.dev/existing-data: return on the pod template; \
+         once that pod runs, the data is back and you can remove the label and the annotation"
     )]
     LeavesAdopted,
     /// Which of them should the cluster begin with?
     #[error(
-        "regent.dev/existing-data: {wish} is for one server, and this StatefulSet has {replicas}: scale it to 1 first, to the one whose data count, and up again afterwards"
+        "regent.dev/existing-data: {wish} needs a single server, and this StatefulSet has {replicas}: scale it to 1 first, \
+         keeping the server with the authoritative data, and scale up afterwards"
     )]
     SeveralServers {
         /// `adopt` or `return`.
@@ -110,7 +124,8 @@ pub enum Refusal {
     },
     /// Members of a running cluster would become those of another.
     #[error(
-        "the name of the cluster (label regent.dev/cluster of the pod template) would change from '{from}' to '{to}' while it runs: its pods would come back with other passwords, and wait; keep the name"
+        "the name of the cluster (label regent.dev/cluster of the pod template) would change from '{from}' to '{to}' while it \
+         runs: its pods would restart with different passwords and hang; keep the name"
     )]
     Renamed {
         /// As it is.
@@ -120,12 +135,14 @@ pub enum Refusal {
     },
     /// Members are told apart by their pods' addresses.
     #[error(
-        "hostNetwork is set: remove it; members are told apart by their pods' addresses, and ports of two members on one node would collide"
+        "hostNetwork is set: remove it; members are told apart by their pods' addresses, and ports of two members on one node \
+         would collide"
     )]
     HostNetwork,
     /// Nothing keeps the data.
     #[error(
-        "container '{container}' has no volume at {data}: add a volumeClaimTemplate and mount it there, or say by the annotation regent.dev/data-dir where the data lies"
+        "container '{container}' has no volume at {data}: add a volumeClaimTemplate and mount it there, or set the annotation \
+         regent.dev/data-dir to the data directory"
     )]
     NoDataVolume {
         /// The container.
@@ -134,7 +151,7 @@ pub enum Refusal {
         data: String,
     },
     /// The volume goes with the pod, or cannot be written.
-    #[error("the data of container '{container}' lies on volume '{volume}', which {why}: use a volumeClaimTemplate")]
+    #[error("the data of container '{container}' is on volume '{volume}', which {why}: use a volumeClaimTemplate")]
     UnfitDataVolume {
         /// The container.
         container: String,
@@ -145,7 +162,7 @@ pub enum Refusal {
     },
     /// Nobody says who the server runs as.
     #[error(
-        "who container '{container}' runs as is not known: set securityContext.runAsUser to the user of the database in its image"
+        "the user of container '{container}' is unknown: set securityContext.runAsUser to the user of the database in its image"
     )]
     NoUser {
         /// The container.
@@ -153,7 +170,8 @@ pub enum Refusal {
     },
     /// As root.
     #[error(
-        "container '{container}' runs as root: set securityContext.runAsUser to the user of the database in its image, or remove runAsUser: 0 for a known image"
+        "container '{container}' runs as root: set securityContext.runAsUser to the user of the database in its image, or \
+         remove runAsUser: 0 for a known image"
     )]
     Root {
         /// The container.
@@ -169,7 +187,8 @@ pub enum Refusal {
     },
     /// A name of ours is taken.
     #[error(
-        "the pod has a {what} named '{name}' that Regent did not make, or an injection that was taken apart: rename or remove it"
+        "the pod has a {what} named '{name}' that Regent did not create, or that remains from a partly removed injection: \
+         rename or remove it"
     )]
     NameTaken {
         /// Container or volume.

@@ -41,7 +41,7 @@ pub enum Outcome {
 
 /// A body that is no review of this API version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the body is no AdmissionReview of admission.k8s.io/v1 with a request: {0}")]
+#[error("the body is not an AdmissionReview of admission.k8s.io/v1 with a request: {0}")]
 pub struct NoReview(pub &'static str);
 
 /// Answers one review.

@@ -17,8 +17,10 @@ pub(crate) const FOLDER: &str = "/etc/regent/client-rules";
 pub(crate) fn give(given: &mut Given, engine: EngineKind, secret: Option<&str>) -> Result<(), Refusal> {
     let Some(secret) = secret else { return Ok(()) };
     if engine != EngineKind::Postgres {
-        let wanted =
-            format!("only PostgreSQL has such rules; accounts of {engine} themselves say from where and how people come");
+        let wanted = format!(
+            "only PostgreSQL has client authentication rules; in {engine}, each account defines its hosts and authentication \
+             method"
+        );
         return Err(Refusal::BadAnnotation { name: SECRET, value: secret.to_owned(), wanted });
     }
     given.env.push(json!({ "name": "REGENT_CLIENT_RULES", "value": FOLDER }));

@@ -48,7 +48,7 @@ pub(crate) fn read(value: &str) -> Result<Wanted, Refusal> {
         "own" => Ok(Wanted::Own),
         PREFER_OWN => Ok(Wanted::PreferOwn),
         "database" => Ok(Wanted::Database),
-        _ => Err(bad(value, format!("say own, {PREFER_OWN}, or database: the agent runs as the database's user"))),
+        _ => Err(bad(value, format!("use own, {PREFER_OWN}, or database (the agent runs as the database's user)"))),
     }
 }
 

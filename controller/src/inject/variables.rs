@@ -28,7 +28,7 @@ const IGNORED: &[(&str, &str)] = &[
     ("MARIADB_ALLOW_EMPTY_ROOT_PASSWORD", ROOT),
     ("MARIADB_ROOT_PASSWORD_HASH", ROOT),
     ("MARIADB_PASSWORD_HASH", "give the password itself"),
-    ("POSTGRES_INITDB_WALDIR", "the WAL lies in the data directory"),
+    ("POSTGRES_INITDB_WALDIR", "the WAL is stored in the data directory"),
     ("POSTGRES_HOST_AUTH_METHOD", "clients always need a password"),
     ("MYSQL_EXTRA_FLAGS", SETTINGS),
     ("MARIADB_EXTRA_FLAGS", SETTINGS),
@@ -41,12 +41,13 @@ const SWITCHES: &[(&str, &str)] = &[
     ("POSTGRESQL_ENABLE_TLS", TLS),
     ("MYSQL_ENABLE_SSL", TLS),
     ("MARIADB_ENABLE_SSL", TLS),
-    ("POSTGRESQL_ENABLE_LDAP", "accounts are those of the database"),
+    ("POSTGRESQL_ENABLE_LDAP", "only the database's own accounts are used"),
 ];
 
-const TLS: &str = "mount the certificate, and name its files by the annotation regent.dev/server-settings (ssl, ssl_cert_file and ssl_key_file in PostgreSQL, ssl_cert and ssl_key in the others)";
+const TLS: &str = "mount the certificate, and name its files by the annotation regent.dev/server-settings (ssl, ssl_cert_file \
+    and ssl_key_file in PostgreSQL, ssl_cert and ssl_key in the others)";
 const SETTINGS: &str = "use the annotation regent.dev/server-settings";
-const ROOT: &str = "there is a root account only where its password is given";
+const ROOT: &str = "a root account exists only if its password is set";
 
 /// Takes over what `container` has.
 pub(crate) fn given(container: &Container, variables: &Variables) -> Given {
@@ -69,7 +70,7 @@ pub(crate) fn given(container: &Container, variables: &Variables) -> Given {
     }
     let ignored = IGNORED.iter().filter(|(name, _)| variable(container, name).is_some());
     for (name, instead) in ignored.chain(SWITCHES.iter().filter(|(name, _)| is_on(container, name))) {
-        given.warnings.push(format!("{name} counts for nothing: {instead}"));
+        given.warnings.push(format!("{name} is ignored: {instead}"));
     }
     let below = |mount: &&VolumeMount| {
         let path = mount.mount_path.trim_end_matches('/');
@@ -109,7 +110,7 @@ impl Given {
     fn entry(&mut self, ours: &str, theirs: &str, mut entry: Value) {
         let refers = entry["value"].as_str().is_some_and(|value| value.contains("$("));
         if refers || !entry["valueFrom"]["resourceFieldRef"].is_null() {
-            self.warnings.push(format!("{theirs} is made of other variables and is not taken over: give it a value of its own"));
+            self.warnings.push(format!("{theirs} refers to other variables and is ignored: set a literal value"));
             return;
         }
         entry["name"] = json!(ours);
@@ -120,7 +121,7 @@ impl Given {
         let path = entry["value"].as_str().unwrap_or_default();
         let covers = |mount: &&VolumeMount| path.starts_with(mount.mount_path.trim_end_matches('/'));
         let Some(mount) = mounts(container).filter(covers).max_by_key(|mount| mount.mount_path.len()) else {
-            self.warnings.push(format!("the file of {theirs}_FILE is on no volume, and so is not taken over"));
+            self.warnings.push(format!("the file in {theirs}_FILE is not on a volume, so it is ignored"));
             return;
         };
         self.env.push(json!({ "name": format!("{ours}_FILE"), "value": path }));

@@ -12,41 +12,41 @@ type Line = (&'static str, &'static str, &'static str, Option<&'static str>, u16
 const ONE: &str = "/api/v1/databases/{namespace}/{name}";
 
 const LINES: [Line; 15] = [
-    ("/api/v1/databases", "get", "All databases that you may see.", None, 200, "Databases"),
-    ("/api/v1/databases", "post", "Make one. Sent twice, it makes one.", Some("NewDatabase"), 201, "Database"),
-    (ONE, "get", "How it is.", None, 200, "Database"),
+    ("/api/v1/databases", "get", "List the databases that you may see.", None, 200, "Databases"),
+    ("/api/v1/databases", "post", "Create a database. Idempotent.", Some("NewDatabase"), 201, "Database"),
+    (ONE, "get", "Get a database and its status.", None, 200, "Database"),
     (
         ONE,
         "patch",
-        "Change fields (RFC 7396). With If-Match only if nobody has changed it.",
+        "Change fields (RFC 7396). With If-Match, only if the database is unchanged.",
         Some("DatabaseSpec"),
         200,
         "Database",
     ),
-    (ONE, "delete", "End it, once `protected` is false. Volumes and backups stay.", None, 202, "Message"),
-    ("/connection", "get", "How applications connect: needs the right to read Secrets.", None, 200, "Connection"),
-    ("/backups", "get", "Its backups, and the instants to which it can be brought.", None, 200, "MadeBackups"),
-    ("/backups", "post", "Make a backup now; with `method: snapshot` a snapshot of a volume.", Some("Name"), 201, "MadeBackup"),
-    ("/restore", "post", "Make a new database as this one was.", Some("Restore"), 201, "Database"),
+    (ONE, "delete", "Delete the database, if `protected` is false. Volumes and backups are retained.", None, 202, "Message"),
+    ("/connection", "get", "Get connection details. Needs permission to read Secrets.", None, 200, "Connection"),
+    ("/backups", "get", "List backups and the point-in-time recovery window.", None, 200, "MadeBackups"),
+    ("/backups", "post", "Start a backup, or a volume snapshot with `method: snapshot`.", Some("Name"), 201, "MadeBackup"),
+    ("/restore", "post", "Restore into a new database.", Some("Restore"), 201, "Database"),
     (
         "/passwords",
         "post",
-        "Give all its accounts new passwords. The Secrets have them; the old ones stay good for a while.",
+        "Rotate the passwords of all accounts. The Secrets get the new ones; the old ones stay valid for a grace period.",
         Some("NewPasswords"),
         202,
         "Message",
     ),
-    ("/switchover", "post", "Have another member be primary.", Some("Switchover"), 202, "Message"),
+    ("/switchover", "post", "Switch over to another member.", Some("Switchover"), 202, "Message"),
     (
         "/bring-back",
         "post",
-        "Bring this database back to an instant; then keep that, or undo it.",
+        "Restore this database in place to a point in time; then confirm or undo the restore.",
         Some("BringBack"),
         202,
         "Message",
     ),
-    ("/upgrade", "post", "Have all members get the version that one of them has tried.", Some("TriedVersion"), 202, "Message"),
-    ("/api/v1/events", "get", "What happens to databases, as server-sent events; Last-Event-ID goes on.", None, 200, "Database"),
+    ("/upgrade", "post", "Upgrade all members to the version that one of them has tested.", Some("TriedVersion"), 202, "Message"),
+    ("/api/v1/events", "get", "Stream database changes as server-sent events; resume with Last-Event-ID.", None, 200, "Database"),
     ("/openapi.json", "get", "This description.", None, 200, "Message"),
 ];
 
@@ -64,7 +64,8 @@ pub(super) fn document() -> Value {
         "openapi": "3.1.0",
         "info": {
             "title": "Regent", "version": env!("CARGO_PKG_VERSION"),
-            "description": "MySQL, MariaDB and PostgreSQL databases that survive the loss of a node. Your Kubernetes token decides what you may do.",
+            "description": "MySQL, MariaDB and PostgreSQL databases that survive the loss of a node. Your Kubernetes token \
+                decides what you may do.",
         },
         "security": [{ "token": [] }],
         "paths": paths,
@@ -100,7 +101,7 @@ fn operation(path: &str, (_, method, does, body, status, answer): &Line) -> Valu
         "parameters": parameters,
         "responses": {
             status.to_string(): { "description": "Done.", "content": { kind: { "schema": reference(answer) } } },
-            "default": { "description": "Why not, and the remedy.", "content": { "application/problem+json": { "schema": reference("Problem") } } },
+            "default": { "description": "The error and its remedy.", "content": { "application/problem+json": { "schema": reference("Problem") } } },
         },
     });
     if let Some(body) = body {
@@ -159,12 +160,12 @@ fn schemas() -> Map<String, Value> {
         ),
         (
             "Restore",
-            json!({ "type": "object", "required": ["name"], "description": "Any field of a Database beside these counts instead of the old one's.",
+            json!({ "type": "object", "required": ["name"], "description": "Any other Database field overrides the value of the source database.",
             "properties": { "name": text(), "namespace": text(), "at": { "type": "string", "format": "date-time" } } }),
         ),
         (
             "Switchover",
-            json!({ "type": "object", "properties": { "to": { "type": "string", "description": "Name of a pod; absent: whoever is best." } } }),
+            json!({ "type": "object", "properties": { "to": { "type": "string", "description": "Name of a pod. Default: the best candidate." } } }),
         ),
         (
             "BringBack",
@@ -176,7 +177,7 @@ fn schemas() -> Map<String, Value> {
         ),
         (
             "NewPasswords",
-            json!({ "type": "object", "properties": { "keep": { "type": "string", "description": "How long the old ones stay good: 1h; now. Absent: 24h." } } }),
+            json!({ "type": "object", "properties": { "keep": { "type": "string", "description": "How long the old passwords stay valid, such as 1h or now. Default: 24h." } } }),
         ),
         ("Message", json!({ "type": "object", "properties": { "message": text() } })),
         (

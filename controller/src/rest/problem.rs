@@ -29,7 +29,7 @@ impl Problem {
     }
 
     pub(super) fn not_allowed(methods: &'static str) -> Self {
-        let detail = "this path has other methods";
+        let detail = "method not allowed for this path";
         Self { allows: Some(methods), ..Self::new(StatusCode::METHOD_NOT_ALLOWED, detail, "GET /openapi.json lists them") }
     }
 
@@ -65,8 +65,8 @@ impl From<ApiError> for Problem {
                 ApiError::Timeout(_) => StatusCode::GATEWAY_TIMEOUT,
                 ApiError::Kube { .. } => StatusCode::BAD_GATEWAY,
             };
-            tracing::warn!(%error, "the API server cannot be asked");
-            return Self::new(status, "the API server does not answer", "look whether it was done, and ask again");
+            tracing::warn!(%error, "cannot send the request to the API server");
+            return Self::new(status, "the API server does not answer", "check whether the request took effect, then retry");
         };
         let words = match &error {
             ApiError::Kube { source, .. } => match &**source {
@@ -76,17 +76,17 @@ impl From<ApiError> for Problem {
             ApiError::Timeout(_) => error.to_string(),
         };
         let remedy = match code {
-            401 => "the token is wrong or has ended: get another one",
+            401 => "the token is invalid or expired: get a new one",
             403 if words.contains("exceeded quota") => "ask for a larger quota, or delete what is not needed",
             403 if words.contains("resource \"secrets\"") => "ask for the role regent-admin in this namespace",
             403 if words.contains(" cannot ") && words.contains(" resource ") => {
                 "ask for the role regent-edit in this namespace, or regent-view for reading"
             }
-            403 => "a rule of this cluster forbids it, whoever asks: its words say what to change",
-            404 => "GET /api/v1/databases lists what there is",
-            409 => "somebody has changed it meanwhile: read it again",
-            429 | 500.. => "ask again in a few seconds",
-            _ => "correct it: `kubectl explain database.spec` and GET /openapi.json tell what each field takes",
+            403 => "a policy of this cluster forbids it for all users: its message says what to change",
+            404 => "GET /api/v1/databases lists the databases",
+            409 => "it was modified concurrently: read it again",
+            429 | 500.. => "retry in a few seconds",
+            _ => "correct it: `kubectl explain database.spec` and GET /openapi.json describe each field",
         };
         Self::new(StatusCode::from_u16(code).unwrap_or(StatusCode::BAD_GATEWAY), &words, remedy)
     }

@@ -53,7 +53,7 @@ pub(super) async fn restore(upstream: &Upstream, old: &Place, mut body: Map<Stri
 }
 
 fn instant(text: &Value) -> Result<Timestamp, Problem> {
-    let wrong = || Problem::new(StatusCode::BAD_REQUEST, "`at` is no instant", "write 2026-11-21T10:00:00Z");
+    let wrong = || Problem::new(StatusCode::BAD_REQUEST, "`at` is not a valid time", "use the form 2026-11-21T10:00:00Z");
     text.as_str().and_then(|text| text.parse().ok()).ok_or_else(wrong)
 }
 
@@ -66,7 +66,7 @@ fn fields(found: &Value, old: &Place, new: &Place, at: Option<Timestamp>) -> Res
         return Err(Problem::new(
             StatusCode::CONFLICT,
             &words,
-            "a copy needs them: PATCH the database with {\"backup\": {\"store\": …}}",
+            "a restore needs backups: PATCH the database with {\"backup\": {\"store\": …}}",
         ));
     };
     let mut spec: Map<String, Value> = SAME

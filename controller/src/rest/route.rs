@@ -81,9 +81,9 @@ pub(super) fn find(method: &Method, path: &str) -> Result<Ask, Problem> {
 /// A name of a database, pod or backup.
 pub(super) fn name(text: &str) -> Result<String, Problem> {
     let shown: String = text.chars().take(60).collect();
-    let words = format!("'{shown}' is no name");
+    let words = format!("'{shown}' is not a valid name");
     ClusterName::parse(text).map(|name| name.to_string()).map_err(|_| {
-        Problem::new(StatusCode::BAD_REQUEST, &words, "use at most 48 lower-case letters, digits and '-', a letter first")
+        Problem::new(StatusCode::BAD_REQUEST, &words, "use at most 48 lower-case letters, digits and '-', starting with a letter")
     })
 }
 
@@ -96,7 +96,7 @@ pub(super) fn object_name(text: &str) -> Result<String, Problem> {
     }
     Err(Problem::new(
         StatusCode::CONFLICT,
-        "the database names a Secret that cannot be",
+        "the database refers to an invalid Secret name",
         "correct `backup.secret` and `backup.keySecret`",
     ))
 }
@@ -107,7 +107,7 @@ pub(super) fn namespace(text: &str) -> Result<String, Problem> {
         return Ok(text.to_owned());
     }
     let shown: String = text.chars().take(LABEL_MAX).collect();
-    let words = format!("'{shown}' is no name of a namespace");
+    let words = format!("'{shown}' is not a valid namespace name");
     Err(Problem::new(StatusCode::BAD_REQUEST, &words, "use lower-case letters, digits and '-'"))
 }
 
@@ -120,7 +120,7 @@ pub(super) fn place_in(body: &mut Map<String, Value>, default: Option<&str>) -> 
         Problem::new(
             StatusCode::BAD_REQUEST,
             &words,
-            "say where the database shall be: {\"namespace\": \"prod\", \"name\": \"shop\", …}",
+            "specify the namespace and name: {\"namespace\": \"prod\", \"name\": \"shop\", …}",
         )
     };
     let (given, named) = (given.ok_or_else(|| missing("namespace"))?, named.ok_or_else(|| missing("name"))?);

@@ -74,7 +74,7 @@ impl Upstream {
     pub(super) async fn list(&self, kind: Kind, query: &Map<String, Value>) -> Result<Value, Problem> {
         let limit = match text(query, "limit") {
             Some(limit) => limit.parse::<u32>().ok().filter(|limit| (1..=LIMIT).contains(limit)).ok_or_else(|| {
-                let words = format!("limit is no number from 1 to {LIMIT}");
+                let words = format!("limit must be a number from 1 to {LIMIT}");
                 Problem::new(StatusCode::BAD_REQUEST, &words, "leave it out")
             })?,
             None => LIMIT,
@@ -95,7 +95,7 @@ impl Upstream {
             };
         }
         let words = format!("{namespace} has more than {} objects of kind {}", PAGES * LIMIT, kind.as_str());
-        Err(Problem::new(StatusCode::INSUFFICIENT_STORAGE, &words, "ask Kubernetes itself: kubectl get backups"))
+        Err(Problem::new(StatusCode::INSUFFICIENT_STORAGE, &words, "query Kubernetes directly: kubectl get backups"))
     }
 
     /// `body` is all but kind and name. Fields that the kind does not have are refused.

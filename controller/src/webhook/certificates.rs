@@ -53,10 +53,10 @@ pub struct Material {
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
     /// Key or certificate cannot be made.
-    #[error("make a certificate: {0}")]
+    #[error("cannot create a certificate: {0}")]
     Crypto(#[from] rcgen::Error),
     /// A time that no calendar holds.
-    #[error("make a certificate: {0}")]
+    #[error("cannot create a certificate: {0}")]
     Time(#[from] jiff::Error),
     /// What was just made cannot be read.
     #[error("the certificate that was just made cannot be read back")]

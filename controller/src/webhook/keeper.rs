@@ -41,7 +41,7 @@ pub async fn keep(source: Source, serving: Arc<Serving>, pulse: Arc<Pulse>, stop
         let wait = match refresh(&source, &serving).await {
             Ok(()) => {
                 if std::mem::take(&mut failed) {
-                    tracing::info!("webhook certificate is good again");
+                    tracing::info!("webhook certificate refresh works again");
                 }
                 PERIOD
             }

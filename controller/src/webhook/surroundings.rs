@@ -92,5 +92,5 @@ impl<'a> Surroundings<'a> {
 
 /// Not to know is a reason to refuse.
 fn told(found: Result<Option<String>, ApiError>) -> Option<String> {
-    found.unwrap_or_else(|error| Some(format!("what runs there already is not known: {error}")))
+    found.unwrap_or_else(|error| Some(format!("cannot check for existing workloads: {error}")))
 }

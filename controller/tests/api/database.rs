@@ -101,7 +101,7 @@ async fn what_cannot_be_is_refused_when_it_is_said() {
         ("d", json!({ "engine": "mysql", "storage": "much" }), "spec.storage"),
         ("e", json!({ "engine": "mysql", "memory": "64Mi" }), "at least 512Mi"),
         ("f", json!({ "engine": "mysql", "version": "latest" }), "spec.version"),
-        ("1-shop", good.clone(), "a letter first"),
+        ("1-shop", good.clone(), "starts with a letter"),
     ] {
         let refused = make(&world, name, wrong.clone()).await.expect_err(&wrong.to_string());
         assert!(refused.contains(words), "{wrong}: {refused}");
@@ -115,7 +115,7 @@ async fn what_cannot_be_is_refused_when_it_is_said() {
         (json!({ "engine": "postgres" }), "the engine cannot change"),
         (json!({ "storage": "5Gi" }), "a volume cannot shrink"),
         (json!({ "storageClass": "fast" }), "volumes cannot change their class"),
-        (json!({ "from": { "store": "s3://a/b/c" } }), "a database begins once"),
+        (json!({ "from": { "store": "s3://a/b/c" } }), "`from` applies only at creation"),
     ] {
         let refused = change(&world, "good", change_to.clone()).await.expect_err(&change_to.to_string());
         assert!(refused.contains(words), "{change_to}: {refused}");
@@ -127,7 +127,7 @@ async fn from_can_be_removed_and_not_changed() {
     let Some(world) = world_with_kind().await else { return };
     make(&world, "shop", json!({ "engine": "mariadb", "from": { "store": "s3://a/b/c" } })).await.unwrap();
     let refused = change(&world, "shop", json!({ "from": { "store": "s3://a/b/d" } })).await.unwrap_err();
-    assert!(refused.contains("a database begins once"), "{refused}");
+    assert!(refused.contains("`from` applies only at creation"), "{refused}");
     change(&world, "shop", json!({ "from": null })).await.unwrap();
 }
 

@@ -226,7 +226,7 @@ async fn a_database_is_not_ended_for_a_member_that_would_wait_for_good() {
     let meant = json!({ "labels": { "regent.dev/inject": "enabled" }, "annotations": { "regent.dev/existing-data": "leave" } });
     let joins = Patch::Merge(json!({ "spec": { "template": { "metadata": meant } } }));
     let refused = sets.patch("db", &params, &joins).await.unwrap_err().to_string();
-    assert!(refused.contains("Service db-primary was not made by Regent"), "{refused}");
+    assert!(refused.contains("Service db-primary was not created by Regent"), "{refused}");
     world.api::<Service>().delete("db-primary", &DeleteParams::default()).await.unwrap();
     sets.patch("db", &params, &joins).await.expect("nothing is in the way");
     end(&world, &hook).await;

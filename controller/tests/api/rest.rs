@@ -103,7 +103,7 @@ async fn whoever_may_edit_databases_makes_them_by_http_and_nobody_else() {
         (json!({ "namespace": space, "name": "b", "engine": "mysql", "size": 3 }).to_string(), 400, "size"),
         (json!({ "namespace": "default", "name": "b", "engine": "mysql" }).to_string(), 403, "cannot create"),
         (json!({ "namespace": "../x", "name": "b" }).to_string(), 400, "namespace"),
-        ("{".to_owned(), 400, "no JSON"),
+        ("{".to_owned(), 400, "not valid JSON"),
         (format!("\"{}\"", "x".repeat(300 << 10)), 413, "larger"),
     ] {
         let (status, problem) = me.ask("POST", all, &body).await;

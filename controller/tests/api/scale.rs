@@ -177,7 +177,7 @@ async fn a_token_is_shown_to_nobody_but_the_clusters_own_agents() {
         assert!(refused.contains("certificate"), "{refused}");
     }
     let refused = remove(host, number, &Trust::of(None), 4, tokens()).await.unwrap_err().to_string();
-    assert!(refused.contains("token is shown to nobody else"), "{refused}");
+    assert!(refused.contains("API token was not sent"), "{refused}");
     assert_eq!(agents.asked.load(Ordering::Relaxed), 0, "nothing was said");
     let trust = Trust::by(Some(&authority));
     assert!(remove(host, number, &trust, 4, ["first".to_owned()]).await.is_err());

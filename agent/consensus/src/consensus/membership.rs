@@ -18,7 +18,7 @@ pub enum InitialiseError {
     #[error("this member belongs to a cluster already: {0}")]
     NotEmpty(String),
     /// This member is not among those named.
-    #[error("{0} is not among the first members")]
+    #[error("{0} is not one of the bootstrap members")]
     NotAMember(MemberId),
     /// Raft has stopped.
     #[error("initialise: {0}")]
@@ -29,10 +29,10 @@ pub enum InitialiseError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// Only the leader changes the membership; nothing was changed.
-    #[error("this member does not lead{}", .0.map(|leader| format!(", {leader} does")).unwrap_or_default())]
+    #[error("this member is not the Raft leader{}", .0.map(|leader| format!(", {leader} does")).unwrap_or_default())]
     NotLeader(Option<MemberId>),
     /// The change is not allowed now.
-    #[error("change the membership: {0}")]
+    #[error("cannot change the membership: {0}")]
     Refused(String),
     /// It may be made, now or later: look at `metrics().voters` before another.
     #[error("outcome of the membership change unknown: {0}")]
@@ -108,7 +108,7 @@ impl Consensus {
     pub async fn replace_voter(&self, old: MemberId, new: MemberId, timeout: Duration) -> Result<(), MembershipError> {
         let mut voters: BTreeSet<u64> = self.metrics().voters.iter().map(|id| id.0).collect();
         if !voters.remove(&old.0) {
-            return Err(MembershipError::Refused(format!("{old} is no voter")));
+            return Err(MembershipError::Refused(format!("{old} is not a voter")));
         }
         voters.insert(new.0);
         self.change(ChangeMembers::ReplaceAllVoters(voters), false, timeout).await

@@ -55,7 +55,8 @@ pub struct Timings {
 /// Timings that cannot work.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "heartbeat {} ms, election {} to {} ms: need 2 x heartbeat < election minimum < election maximum, and a heartbeat of at least 5 ms",
+    "heartbeat {} ms, election {} to {} ms: need 2 x heartbeat < election minimum < election maximum, and a heartbeat of at \
+     least 5 ms",
     .0.heartbeat_ms, .0.election_min_ms, .0.election_max_ms
 )]
 pub struct UnsafeTimings(pub Timings);

@@ -29,7 +29,7 @@ impl Consensus {
             return Err(MembershipError::NotLeader(view.leader));
         }
         if !view.voters.contains(&to) {
-            return Err(MembershipError::Refused(format!("{to} has no vote")));
+            return Err(MembershipError::Refused(format!("{to} is not a voter")));
         }
         let mut leadership = self.leadership();
         let stopped = |error: String| MembershipError::Unknown(error);
@@ -37,7 +37,7 @@ impl Consensus {
         // A task of its own: whoever asked may not wait so long.
         tokio::spawn(take_back(self.raft().clone(), view.term, to, self.inner.silence_max));
         let seen = tokio::time::timeout(timeout, leadership.wait_for(|leadership| leadership.leader == Some(to))).await;
-        let unknown = || MembershipError::Unknown(format!("{to} did not lead within {} ms", timeout.as_millis()));
+        let unknown = || MembershipError::Unknown(format!("{to} did not become Raft leader within {} ms", timeout.as_millis()));
         seen.map_err(|_| unknown())?.map(drop).map_err(|error| stopped(error.to_string()))
     }
 }
@@ -50,7 +50,7 @@ async fn take_back(raft: Raft, term: u64, to: MemberId, within: Duration) {
     if metrics.state != ServerState::Leader || metrics.current_term != term {
         return;
     }
-    tracing::info!(%to, term, "Nobody took the leadership over: standing for election");
+    tracing::info!(%to, term, "No member took over the Raft leadership: starting an election");
     // As if `to` had asked for the vote that it was to ask for. A vote given in vain harms nobody, and if `to` leads by now,
     // this changes nothing.
     let asked = VoteRequest {

@@ -40,7 +40,7 @@ impl Watcher {
                 changed = self.disk.changed() => changed.is_err(),
             };
             if gone && self.look().await.is_none() {
-                self.end("a task of Raft has ended without a reason".to_owned());
+                self.end("a Raft task exited unexpectedly".to_owned());
                 return;
             }
         }

@@ -32,7 +32,7 @@ impl Donation {
     pub async fn chunk(&mut self) -> io::Result<Option<Bytes>> {
         loop {
             let frame = tokio::time::timeout(SILENCE_MAX, self.body.frame()).await;
-            let frame = frame.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the donor is silent"))?;
+            let frame = frame.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the donor does not respond"))?;
             match frame {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(io::Error::other(format!("receive a donation: {error}"))),

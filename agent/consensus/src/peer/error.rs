@@ -16,7 +16,7 @@ pub enum CallError {
         reason: String,
     },
     /// No answer in time; the callee may have acted.
-    #[error("no answer of {to} within {} ms", .after.as_millis())]
+    #[error("no answer from {to} within {} ms", .after.as_millis())]
     Timeout {
         /// Whom.
         to: MemberId,
@@ -32,7 +32,7 @@ pub enum CallError {
         reason: String,
     },
     /// The callee is not the leader; it did nothing.
-    #[error("the callee is not the leader{}", .0.map(|leader| format!(", {leader} is")).unwrap_or_default())]
+    #[error("the called member is not the Raft leader{}", .0.map(|leader| format!(", {leader} is")).unwrap_or_default())]
     NotLeader(Option<MemberId>),
     /// The callee did not take the request; it did nothing.
     #[error("{to} refused: {reason}")]

@@ -63,7 +63,7 @@ impl Peers {
     pub(crate) async fn call(&self, to: MemberId, request: &PeerRequest, timeout: Duration) -> Result<PeerReply, CallError> {
         let refused = |reason: String| CallError::Refused { to, reason };
         if to == self.own {
-            return Err(refused("a call to oneself".to_owned()));
+            return Err(refused("a member cannot call itself".to_owned()));
         }
         let body = serde_json::to_vec(request).map_err(|error| refused(format!("encode the request: {error}")))?;
         let Answer { status, body } = self.link(to, Class::Control).exchange("/control", Bytes::from(body), timeout).await?;

@@ -50,11 +50,11 @@ use crate::tls::{Holder, Tls};
 const NEWCOMER: MemberId = MemberId(0);
 
 /// Why somebody is not heard.
-const GIVEN_UP: &str = "was given up for lost: it must join as a new member";
+const GIVEN_UP: &str = "was declared lost: it must join as a new member";
 const REMOVED: &str =
-    "was removed from the cluster: its certificate opens nothing any more; as a new member it needs one for a new id";
-const NEW: &str = "a newcomer may ask to be taken in, nothing else";
-const ITSELF: &str = "is no member: it may ask whether it is taken in itself, and for nobody else";
+    "was removed from the cluster: its certificate is no longer accepted; to join again it needs one for a new id";
+const NEW: &str = "a joining member may only request admission";
+const ITSELF: &str = "is not a member: it may only ask about its own admission";
 
 /// Connections before the end of their handshake, which takes a member milliseconds.
 const STRANGERS: Limits = Limits { all: 256, each: 32, yields: Yields::Oldest };
@@ -142,18 +142,17 @@ impl Server {
         let handshake = tokio::time::timeout(HANDSHAKE_MAX, Box::pin(TlsAcceptor::from(config).accept(stream)));
         let stream = tokio::select! {
             stream = handshake => Box::new(stream.map_err(|_| "handshake timed out".to_owned())?.map_err(|error| format!("TLS: {error}"))?),
-            () = place.sent_away() => return Err("too many others of this address are unfinished".to_owned()),
+            () = place.sent_away() => return Err("too many unfinished handshakes from this address".to_owned()),
         };
         let chain = stream.get_ref().1.peer_certificates();
         let name = self.tls.peer_name(chain)?;
         let member = match name.holder {
             Holder::Member(member) => member,
             Holder::Newcomer => NEWCOMER,
-            Holder::Client => return Err(format!("{name} is no member")),
+            Holder::Client => return Err(format!("{name} is not a member")),
         };
         let chain = chain.map(<[_]>::to_vec).unwrap_or_default();
-        let own =
-            callers.enter(number(self.account(member))).ok_or_else(|| format!("{name} has too many connections at work"))?;
+        let own = callers.enter(number(self.account(member))).ok_or_else(|| format!("{name} has too many active connections"))?;
         drop(place);
         let caller = Caller { member, socket, chain, believed: AtomicU64::new(edition), place: own };
         tokio::select! {
@@ -201,7 +200,7 @@ impl Server {
             return Err((StatusCode::FORBIDDEN, why));
         }
         if kind == Kind::Raft && !self.admitted.load(Ordering::Acquire) {
-            return Err((StatusCode::SERVICE_UNAVAILABLE, "not taken into the cluster yet".to_owned()));
+            return Err((StatusCode::SERVICE_UNAVAILABLE, "not admitted to the cluster yet".to_owned()));
         }
         let max = if kind == Kind::Raft { RAFT_BODY_MAX } else { CONTROL_BODY_MAX };
         let size = request.body().size_hint().upper().and_then(|size| usize::try_from(size).ok()).unwrap_or(max);
@@ -211,7 +210,7 @@ impl Server {
             (&Method::GET, "/donation") => {
                 let slot = self.budgets.donation(self.account(from));
                 let slot =
-                    slot.ok_or_else(|| (StatusCode::SERVICE_UNAVAILABLE, format!("a copy for {from} is under way already")))?;
+                    slot.ok_or_else(|| (StatusCode::SERVICE_UNAVAILABLE, format!("a copy for {from} is already in progress")))?;
                 self.donation(caller, slot).await
             }
             (&Method::POST, APPEND) => {
@@ -351,7 +350,7 @@ fn number(member: MemberId) -> IpAddr {
 async fn next_chunk(chunks: &mut mpsc::Receiver<io::Result<Bytes>>) -> io::Result<Option<Bytes>> {
     match tokio::time::timeout(SILENCE_MAX, chunks.recv()).await {
         Ok(chunk) => chunk.transpose(),
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the donor is silent")),
+        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the donor does not respond")),
     }
 }
 
@@ -366,7 +365,7 @@ fn check_sender(from: MemberId, vote: &Vote) -> Result<(), (StatusCode, String)>
     if vote.leader_id.voted_for == from.0 {
         return Ok(());
     }
-    Err((StatusCode::FORBIDDEN, format!("{from} sent a message of m{}", vote.leader_id.voted_for)))
+    Err((StatusCode::FORBIDDEN, format!("{from} sent a message as m{}", vote.leader_id.voted_for)))
 }
 
 async fn read<T: DeserializeOwned>(request: Request<Incoming>, max: usize) -> Result<T, (StatusCode, String)> {

@@ -63,7 +63,7 @@ async fn round(peers: &Peers, leads: bool, failed: &mut Failed, deadline: Durati
         if let Err(reason) = result {
             let rounds = (before * 2).clamp(1, SKIP_MAX);
             failed.insert(key, (rounds, rounds));
-            tracing::debug!(to = %key.0, class = ?key.1, reason, "No connection in advance");
+            tracing::debug!(to = %key.0, class = ?key.1, reason, "Cannot open a connection in advance");
         }
     }
 }

@@ -134,7 +134,7 @@ async fn a_new_ca_takes_over_member_by_member_and_the_old_one_is_out_then() {
 
     // By the connection that it had, and by a new one.
     let kept = thief.call(MemberId(1), PeerRequest::MemberStatus, SOON).await.unwrap_err();
-    assert!(kept.to_string().contains("not believed any more"), "{kept}");
+    assert!(kept.to_string().contains("no longer trusted"), "{kept}");
     let new = thief.call(MemberId(1), PeerRequest::MemberStatus, SOON).await.unwrap_err();
     assert!(matches!(new, CallError::Unreachable { .. } | CallError::Broken { .. }), "{new}");
     thief.shutdown().await;

@@ -170,7 +170,7 @@ async fn a_newcomer_may_ask_to_be_taken_in_and_nothing_else() {
     assert!(matches!(replies.as_slice(), [(Some(MemberId(1)), Ok(PeerReply::Done))]), "{replies:?}");
     for forbidden in [PeerRequest::MemberStatus, PeerRequest::Propose(pause(true))] {
         let replies = ask(&newcomer, &address, &forbidden, SOON).await.unwrap();
-        assert!(matches!(&replies[0].1, Ok(PeerReply::Failed(why)) if why.contains("nothing else")), "{replies:?}");
+        assert!(matches!(&replies[0].1, Ok(PeerReply::Failed(why)) if why.contains("may only request admission")), "{replies:?}");
     }
     // The same question with a member's certificate is answered.
     let member = issue(Holder::Member(MemberId(2)));

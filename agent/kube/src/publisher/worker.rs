@@ -113,7 +113,8 @@ impl Worker {
                 common.metrics.failed("newer_epoch");
                 common.names_another(self.index);
                 self.tell(&format!(
-                    "it names {holder} in {newer}, this member is primary in {epoch}: another cluster wrote it, or this one was founded anew; set the object back (docs/kubernetes/statefulsets.md, Break-glass)"
+                    "it names {holder} in {newer}, this member is primary in {epoch}: another cluster wrote it, or this one \
+                     was founded anew; set the object back (docs/kubernetes/statefulsets.md, Break-glass)"
                 ));
                 Ok(LOOK_AGAIN)
             }
@@ -142,7 +143,7 @@ impl Worker {
             _ => return Ok(TICK),
         };
         common.access.put(&self.path, &written, left).await?;
-        tracing::info!(object = self.target.words(), epoch = %claim.epoch, "The Service leads here");
+        tracing::info!(object = self.target.words(), epoch = %claim.epoch, "The Service points to this pod");
         common.names_us(self.index, claim.epoch, true, standing);
         self.label().await?;
         Ok(LOOK_AGAIN)
@@ -176,7 +177,7 @@ impl Worker {
         };
         self.common.metrics.failed(error.reason());
         if error == ApiError::Conflict {
-            tracing::info!(object = self.target.words(), "Somebody else wrote; reading again");
+            tracing::info!(object = self.target.words(), "Write conflict; reading again");
             return pause.take();
         }
         self.tell(&error.to_string());
@@ -191,7 +192,7 @@ impl Worker {
         }
         self.told = Some((why.to_owned(), Instant::now()));
         let words = self.target.words();
-        tracing::warn!(object = words, why, "The primary Service does not lead here yet");
+        tracing::warn!(object = words, why, "The primary Service does not point to this pod yet");
         self.common.recorder.record(Happening::warning("PublishFailed", "Publish", format!("{words}: {why}")));
     }
 }

@@ -146,7 +146,7 @@ impl Daemon {
     /// Starts a process of the tree. Only the main thread does: its death is what kills the child.
     pub(super) fn launch(&self, spec: &Spec, env: &[(String, String)]) -> Result<Started, Error> {
         let text = serde_json::to_string(spec).map_err(|error| Error::Refused(format!("describe the program: {error}")))?;
-        let (output, writer) = std::io::pipe().map_err(Error::system("make a pipe"))?;
+        let (output, writer) = std::io::pipe().map_err(Error::system("create a pipe"))?;
         rustix::io::ioctl_fionbio(&output, true).map_err(Error::system("make a pipe non-blocking"))?;
         let copy = writer.try_clone().map_err(Error::system("copy a descriptor"))?;
         let mut command = Command::new("/proc/self/exe");
@@ -256,7 +256,7 @@ impl Daemon {
     /// The switch has fired.
     fn on_switch(&mut self) {
         let epoch = self.switch.state().fired.unwrap_or_default();
-        self.log.say(&format!("the lease of epoch {epoch} is over: killed everything"));
+        self.log.say(&format!("the lease of epoch {epoch} expired: killed all server processes"));
         if let Some(server) = &mut self.server {
             server.by_switch = true;
             server.kill = true;
@@ -279,7 +279,7 @@ impl Daemon {
             epoch: if server.by_switch { state.fired } else { state.armed.map(|arm| arm.epoch) },
             tail: server.tail.text(),
         };
-        self.log.say(&format!("run {} has ended (code {:?}, signal {:?})", exited.run, exited.code, exited.signal));
+        self.log.say(&format!("run {} exited (code {:?}, signal {:?})", exited.run, exited.code, exited.signal));
         self.last_exit = Some(exited.clone());
         self.tell(&Event::Exited(exited.clone()));
         for ticket in std::mem::take(&mut self.waiters) {

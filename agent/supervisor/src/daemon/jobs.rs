@@ -117,7 +117,7 @@ impl Daemon {
     /// `Ask::Run`.
     pub(super) fn run_job(&mut self, ticket: Ticket, job: protocol::Job) -> Result<(), Error> {
         if self.job.is_some() {
-            return Err(Error::Refused("another job runs, or the server is being started".to_owned()));
+            return Err(Error::Refused("another job is running, or the server is starting".to_owned()));
         }
         let task = match job {
             protocol::Job::Tool { tool, args, env, secrets, stdout, stdin, timeout_ms } => {
@@ -133,7 +133,7 @@ impl Daemon {
             | protocol::Job::DoubtData
                 if self.server.is_some() =>
             {
-                return Err(Error::Refused("the server runs: stop it first".to_owned()));
+                return Err(Error::Refused("the server is running: stop it first".to_owned()));
             }
             protocol::Job::BeginData => Task::BeginData,
             protocol::Job::DoubtData => Task::DoubtData,
@@ -175,10 +175,12 @@ impl Daemon {
                 if let Ok(Done::Mended { parts: parts @ 1.. }) = result {
                     self.log.say(&match start.mend {
                         _ if start.cut_relay_log => {
-                            format!("cut {parts} bytes of an event off the newest relay log: it never came whole")
+                            format!("truncated an incomplete event of {parts} bytes from the newest relay log")
                         }
-                        Some(Mend::RelayLogs) => format!("relay logs were being removed: {parts} names led nowhere and are gone"),
-                        _ => format!("completed a WAL segment that had come only in part: {parts} pages"),
+                        Some(Mend::RelayLogs) => {
+                            format!("a relay log purge was interrupted: removed {parts} index entries of missing files")
+                        }
+                        _ => format!("completed a partly received WAL segment: {parts} pages"),
                     });
                 }
                 let result = result.and_then(|_| self.start_server(&start));

@@ -54,7 +54,7 @@ impl Daemon {
             }
             Ask::Arm { nonce, epoch, boot_ns, raw_ns, kill_budget_ms } => {
                 if nonce != self.nonce {
-                    return Err(Error::Refused("the nonce is of another supervisor: say hello again".to_owned()));
+                    return Err(Error::Refused("the nonce belongs to another supervisor: send hello again".to_owned()));
                 }
                 let kill_budget = Duration::from_millis(kill_budget_ms);
                 self.switch.arm(Arm { epoch, deadline: Clocks { boot_ns, raw_ns }, kill_budget })?;
@@ -76,7 +76,8 @@ impl Daemon {
             Ask::Write { files } => self.touch(ticket, Touch::Files(files)),
             Ask::Reload => {
                 let server = self.running()?;
-                rustix::process::pidfd_send_signal(&server.pidfd, Signal::HUP).map_err(Error::system("have settings read"))?;
+                rustix::process::pidfd_send_signal(&server.pidfd, Signal::HUP)
+                    .map_err(Error::system("reload the configuration"))?;
                 Ok(Some(Done::Ok))
             }
             Ask::Listen => self.running().map(|server| Some(Done::Said { words: server.tail.text() })),
@@ -89,7 +90,7 @@ impl Daemon {
 
     fn running(&self) -> Result<&Server, Error> {
         let running = self.server.as_ref().filter(|server| server.end.is_none());
-        running.ok_or_else(|| Error::Refused("no server runs".to_owned()))
+        running.ok_or_else(|| Error::Refused("no server is running".to_owned()))
     }
 
     /// The reply comes when the disk has answered.
@@ -125,10 +126,10 @@ impl Daemon {
     fn prepare_start(&mut self, ticket: Ticket, start: Start) -> Result<(), Error> {
         let refuse = |why: &str| Err(Error::Refused(why.to_owned()));
         if self.ending {
-            return refuse("the supervisor ends");
+            return refuse("the supervisor is shutting down");
         }
         if self.server.is_some() {
-            return refuse("the server runs");
+            return refuse("the server is running");
         }
         if self.job.is_some() {
             return refuse("a job runs");
@@ -156,7 +157,7 @@ impl Daemon {
         let at = Instant::now() + kill_after;
         server.kill_at = Some(server.kill_at.map_or(at, |before| before.min(at)));
         if rustix::process::pidfd_send_signal(&server.pidfd, signal).is_err() {
-            self.log.say("the server has ended before it could be told to stop");
+            self.log.say("the server exited before it could be stopped");
         }
         Ok(None)
     }
@@ -164,7 +165,7 @@ impl Daemon {
     /// The reply comes when the tree is empty.
     fn wait_for_end(&mut self, ticket: Ticket) -> Result<(), Error> {
         if self.waiters.len() >= WAITERS_MAX {
-            return Err(Error::Refused(format!("{WAITERS_MAX} requests wait for the end of the server already")));
+            return Err(Error::Refused(format!("{WAITERS_MAX} requests are already waiting for the server to exit")));
         }
         self.waiters.push(ticket);
         Ok(())
@@ -172,10 +173,10 @@ impl Daemon {
 
     fn exit(&mut self, ticket: Ticket) -> Result<Option<Done>, Error> {
         if self.server.is_some() || self.job.is_some() {
-            return Err(Error::Refused("the server or a job runs".to_owned()));
+            return Err(Error::Refused("the server or a job is running".to_owned()));
         }
         self.reply(ticket, Ok(Done::Ok));
-        self.end("told to by the agent");
+        self.end("requested by the agent");
         Ok(None)
     }
 }

@@ -22,7 +22,7 @@ pub(crate) fn shut_out_group(options: &Options) -> Result<(), Error> {
     if mode & TOO_OPEN == 0 {
         return Ok(());
     }
-    fs::set_permissions(data, Permissions::from_mode(mode & !TOO_OPEN)).map_err(Error::path("close to its group", data))
+    fs::set_permissions(data, Permissions::from_mode(mode & !TOO_OPEN)).map_err(Error::path("remove group access from", data))
 }
 
 /// Lets the agent's user put its FIFOs beside the server's sockets. The directory is the server's user's: it is held while it is changed.
@@ -32,11 +32,11 @@ pub(crate) fn share_run_dir(options: &Options, agent: &Account) -> Result<(), Er
     let dir = how.read(true).custom_flags(crate::files::no_follow()).open(path).map_err(Error::path("open", path))?;
     let is_root = rustix::process::geteuid().is_root();
     if is_root {
-        rustix::fs::fchown(&dir, None, Some(agent.gid())).map_err(Error::path("give to the agent's group", path))?;
+        rustix::fs::fchown(&dir, None, Some(agent.gid())).map_err(Error::path("set the agent's group on", path))?;
     }
     // Without root's rights the directory has the group that both are in, and so has what is made there.
     dir.set_permissions(Permissions::from_mode(if is_root { 0o775 } else { 0o2775 }))
-        .map_err(Error::path("open to the agent's group", path))
+        .map_err(Error::path("grant the agent's group access to", path))
 }
 
 #[cfg(test)]

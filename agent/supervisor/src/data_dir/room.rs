@@ -16,7 +16,7 @@ pub(crate) fn inspect(options: &Options) -> Result<Done, Error> {
     let half_done = !exists(data)? && exists(&options.beside(OLD))?;
     let has_new = exists(&options.beside(NEW))? && (half_done || exists(&options.beside(SWAP))?);
     let volume = if exists(data)? { data } else { options.parent() };
-    let stat = rustix::fs::statvfs(volume).map_err(Error::path("ask for free space on", volume))?;
+    let stat = rustix::fs::statvfs(volume).map_err(Error::path("read the free space of", volume))?;
     let free_bytes = stat.f_bavail.saturating_mul(stat.f_frsize);
     Ok(Done::Inspected { empty, has_new, free_bytes, used_bytes: used_bytes(data)? })
 }

@@ -61,7 +61,7 @@ pub(crate) fn place(options: &Options, account: Option<&Account>, homes: &[Home]
         homes::place(server, data, homes)?;
         homes::settle(data)?;
     } else {
-        return Err(Error::Refused("there is neither a copy nor a first database in the making".to_owned()));
+        return Err(Error::Refused("no clone or initialization is in progress".to_owned()));
     }
     Ok(Done::Ok)
 }

@@ -21,7 +21,7 @@ pub(super) fn copy(from: &Path, to: &Path, owner: &Account) -> Result<(), Error>
         return sync_dir(to);
     }
     if !meta.is_file() {
-        return Err(Error::Refused(format!("{} is no file", from.display())));
+        return Err(Error::Refused(format!("{} is not a file", from.display())));
     }
     if fs::hard_link(from, to).is_ok() {
         return Ok(());

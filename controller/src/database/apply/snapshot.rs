@@ -14,8 +14,8 @@ use crate::database::backup::BackupState;
 use crate::database::backup::snapshots::{Order, is_orphan, job, owned_by};
 use crate::inject::trial;
 
-const UNKNOWN: &str = "this Kubernetes has no VolumeSnapshots: install the snapshot-controller and a CSI driver that takes them, or say \
-     `method: copy`";
+const UNKNOWN: &str = "this Kubernetes cluster has no VolumeSnapshots: install the snapshot-controller and a CSI driver that \
+    supports them, or set `method: copy`";
 
 // === impl Hands ===
 
@@ -63,7 +63,7 @@ impl Hands<'_> {
         }
         self.reach.ask(pod, "/cut", &json!({ "id": id })).await.map_err(|error| match error {
             AgentError::Refused { status: StatusCode::NOT_FOUND, .. } => {
-                format!("the agent of {pod} is an older one, which takes no snapshots: they wait until its pod was replaced")
+                format!("the agent of {pod} is too old to take snapshots: waiting until its pod is replaced")
             }
             error => error.to_string(),
         })?;
@@ -78,7 +78,7 @@ impl Hands<'_> {
     /// The marks end by themselves, too.
     async fn end(&self, id: &str, pod: &str) {
         if let Err(error) = self.reach.ask(pod, "/cut", &json!({ "id": id, "over": true })).await {
-            tracing::debug!(%error, pod, "a member goes on marking its volume for a while");
+            tracing::debug!(%error, pod, "cannot end the snapshot barrier: the member keeps marking its volume for a while");
         }
     }
 

@@ -72,7 +72,7 @@ fn wanted(
     let state = record.state();
     let waits = |says: &str| note(record, BackupState { state: "Waiting".to_owned(), says: says.to_owned(), ..state.clone() });
     if database.saves().is_none() {
-        return waits("this database has no store: say `backup: {store: …}` in the Database");
+        return waits("this database has no backup repository: set `backup: {store: …}` in the Database");
     }
     if let Ok(asked) = state.asked.parse::<Timestamp>() {
         let fits = |base: &&BaseStatus| instant(base.at_ms) + SKEW >= asked;
@@ -85,17 +85,17 @@ fn wanted(
         let goes_on = seen.maker.as_ref().is_some_and(|maker| !maker.doing.is_empty());
         if !goes_on && now.duration_since(asked) > GIVEN_UP {
             // It has failed, or its pod is gone: it is asked for anew.
-            let says = if says.is_empty() { format!("{} did not make it", state.by) } else { says };
+            let says = if says.is_empty() { format!("{} did not complete the backup", state.by) } else { says };
             return note(record, BackupState { state: "Waiting".to_owned(), says, ..BackupState::default() });
         }
         return note(record, BackupState { says, ..state });
     }
     if busy {
-        return waits("another backup is being made");
+        return waits("another backup is running");
     }
     match maker(seen.view.as_ref()?) {
         Some(pod) => Some(Step::Save { backup: record.name_any(), pod: pod.to_owned(), now: now.to_string() }),
-        None => waits("nobody serves"),
+        None => waits("there is no primary"),
     }
 }
 
@@ -150,24 +150,24 @@ fn state_of(base: &BaseStatus) -> BackupState {
 /// Whether a mistake can be undone.
 pub(crate) fn recoverable(database: &Database, seen: &ObservedState, now: Timestamp) -> Finding {
     if database.saves().is_none() {
-        let words = "no backups are made: say `backup: {store: …}`, or `backup: {store: none}` if that is meant";
+        let words = "backups are not configured: set `backup: {store: …}`, or `backup: {store: none}` if that is intended";
         return Err(("NoStore", words.to_owned()));
     }
     if !database.spec.running {
-        return Err(("Sleeping", "it sleeps: its backups are as they were".to_owned()));
+        return Err(("Sleeping", "the database is stopped: its backups are unchanged".to_owned()));
     }
     let Some(told) = &seen.backups else {
-        return Err(("Unknown", "the primary does not tell how its backups are".to_owned()));
+        return Err(("Unknown", "the primary does not report its backup status".to_owned()));
     };
     if now.duration_since(instant(told.at_ms)) > SILENT {
         let pod = seen.view.as_ref().and_then(server).unwrap_or("the primary's pod");
-        return Err(("Silent", format!("backups stand still: kubectl logs {pod} -c regent-archive says why")));
+        return Err(("Silent", format!("backups are stalled: see kubectl logs {pod} -c regent-archive")));
     }
     if !told.trouble.is_empty() {
         return Err(("BackupsFail", format!("backups: {}", told.trouble)));
     }
     match told.restorable_ms.map(instant) {
-        None => Err(("FirstBackupRuns", "the first backup is not there yet".to_owned())),
+        None => Err(("FirstBackupRuns", "the first backup is not complete yet".to_owned())),
         Some(newest) if now.duration_since(newest) > BEHIND => {
             Err(("Behind", format!("nothing newer than {} can be restored", written(told.restorable_ms.unwrap_or(0)))))
         }

@@ -237,13 +237,16 @@ impl Wish {
         let member = seen.view.as_ref().and_then(freshest).map(str::to_owned);
         let volume = match &self.volume {
             Ok(Some(volume)) if volume.foreign => {
-                return is("Failed", &format!("a VolumeSnapshot {name} was made by somebody else: choose another name"));
+                return is(
+                    "Failed",
+                    &format!("VolumeSnapshot {name} exists and was not created for this Backup: choose another name"),
+                );
             }
             Ok(Some(volume)) => volume,
-            Ok(None) if !before.at.is_empty() => return is("Failed", "its VolumeSnapshot is gone: make another Backup"),
+            Ok(None) if !before.at.is_empty() => return is("Failed", "its VolumeSnapshot is gone: create another Backup"),
             Ok(None) if busy => return is("Waiting", "another snapshot is being taken"),
             Ok(None) => {
-                let Some(pod) = member else { return is("Waiting", "nobody serves") };
+                let Some(pod) = member else { return is("Waiting", "there is no primary") };
                 let tag = seen.set.as_ref().map(|set| set.version.clone()).unwrap_or_default();
                 // During an upgrade not all have what the next pods get.
                 let own = seen.view.iter().flat_map(|view| &view.members).find(|member| member.name == pod);
@@ -256,7 +259,10 @@ impl Wish {
         let Some(cut) = &volume.cut else {
             let late = now.duration_since(volume.made) > GIVEN_UP;
             if late && volume.error.is_empty() {
-                return is("Failed", &format!("the storage did not begin it: kubectl describe volumesnapshot {name} says why"));
+                return is(
+                    "Failed",
+                    &format!("the storage did not start the snapshot: see kubectl describe volumesnapshot {name}"),
+                );
             }
             return is(if late { "Failed" } else { "Making" }, &volume.error);
         };
@@ -267,21 +273,24 @@ impl Wish {
             return vec![end, Step::Note { backup: name, state }];
         }
         if !volume.ready {
-            return is("Making", if volume.error.is_empty() { "the storage has cut it, and stores it" } else { &volume.error });
+            return is(
+                "Making",
+                if volume.error.is_empty() { "the storage has taken the snapshot and is saving it" } else { &volume.error },
+            );
         }
         match (&self.trial, member) {
-            (Trial::None, None) => is("Taken", "it is tried out as soon as somebody serves"),
+            (Trial::None, None) => is("Taken", "verification starts when there is a primary"),
             (Trial::None, Some(pod)) => {
                 let claim = claim(&name, &self.size(database), database.spec.storage_class.as_deref());
-                let says = "it can be used, and is being tried out".to_owned();
+                let says = "usable; verification is running".to_owned();
                 let state = BackupState { state: "Taken".to_owned(), stored: volume.size.clone(), says, ..before.clone() };
                 vec![Step::Snapshot(Order::TryOut { backup: name, id, pod, claim, state })]
             }
-            (Trial::Runs(why), _) if why.is_empty() => is("Taken", "it can be used, and is being tried out"),
+            (Trial::Runs(why), _) if why.is_empty() => is("Taken", "usable; verification is running"),
             (Trial::Runs(why), _) => is("Taken", why),
             (Trial::Good, _) => is("Verified", ""),
             (Trial::Bad(why), _) => is("Failed", why),
-            (Trial::Untold(why), _) => is("Ready", &format!("it can be used, and could not be tried out: {why}")),
+            (Trial::Untold(why), _) => is("Ready", &format!("usable, but could not be verified: {why}")),
         }
     }
 

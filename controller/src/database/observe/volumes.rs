@@ -80,7 +80,7 @@ impl Looker<'_> {
         }
         let pods = self.list::<Pod>(&ListParams::default().labels(&format!("{JOB}={name}"))).await?;
         let Some(failed) = is("Failed") else { return Ok(Trial::Runs(trouble(&pods).unwrap_or_default())) };
-        let killed = || Trial::Untold(failed.message.clone().unwrap_or_else(|| "its pod was ended".to_owned()));
+        let killed = || Trial::Untold(failed.message.clone().unwrap_or_else(|| "its pod was terminated".to_owned()));
         Ok(last_words(&pods).map_or_else(killed, Trial::Bad))
     }
 
@@ -93,7 +93,7 @@ impl Looker<'_> {
         backups: &[Backup],
     ) -> Result<Result<Found, String>, ApiError> {
         if namespace != self.namespace {
-            let groups = call("read the groups of the API", self.client.list_api_groups()).await?;
+            let groups = call("list the API groups", self.client.list_api_groups()).await?;
             if let Err(why) = from_snapshot::same_user(self.database, namespace, &backup.spec.database, &groups) {
                 return Ok(Err(why));
             }
@@ -117,7 +117,7 @@ impl Looker<'_> {
         if namespace != self.namespace {
             let content = theirs.as_ref().and_then(|theirs| theirs.data["status"]["boundVolumeSnapshotContentName"].as_str());
             let Some(content) = content else {
-                return Ok(Err(format!("VolumeSnapshot {namespace}/{snapshot} is of no content yet")));
+                return Ok(Err(format!("VolumeSnapshot {namespace}/{snapshot} is not bound to a VolumeSnapshotContent yet")));
             };
             let content = match self.content(content).await? {
                 Ok(content) => content,
@@ -140,7 +140,8 @@ impl Looker<'_> {
             Ok(Some(content)) => Ok(Ok(content)),
             Ok(None) => Ok(Err(format!("there is no VolumeSnapshotContent {name} any more: take another snapshot"))),
             Err(error) if error.code() == Some(403) => Ok(Err(
-                "Regent may not bring snapshots into another namespace: set databases.snapshotsAcrossNamespaces in its chart, or make the database where the snapshot is"
+                "Regent may not use snapshots across namespaces: set databases.snapshotsAcrossNamespaces in the chart, or \
+                 create the database in the snapshot's namespace"
                     .to_owned(),
             )),
             Err(error) => Err(error),

@@ -75,7 +75,7 @@ fn who_has_no_backups_hears_of_it_unless_that_is_meant() {
     let says = |database: &Database| plan(database, &healthy(database), NOW).status.says;
     assert_eq!(says(&database), "");
     database.spec.backup = None;
-    assert!(says(&database).starts_with("no backups are made"));
+    assert!(says(&database).starts_with("backups are not configured"));
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn a_size_that_was_a_mistake_is_taken_back_where_no_volume_has_it() {
     seen.claims.iter_mut().filter(|claim| claim.number != 1).for_each(|claim| (claim.wanted, claim.has) = (20 * GIB, 20 * GIB));
     let refused = plan(&database, &seen, NOW);
     assert_eq!((refused.steps, reason_of(&refused.status)), (vec![lower], "Growing"));
-    assert!(refused.status.says.contains("from 1.32 on"), "{}", refused.status.says);
+    assert!(refused.status.says.contains("1.32 or newer"), "{}", refused.status.says);
     // Nothing else is wanted than what they have.
     database.spec.storage = "10Gi".to_owned();
     assert_eq!(reason(&plan(&database, &seen, NOW), "Settled"), "True AsWanted");
@@ -324,7 +324,7 @@ fn no_member_with_data_is_ended_while_another_one_has_none_unless_people_insist(
     seen.renewed = [2].into();
     let waiting = plan(&database, &seen, NOW);
     assert_eq!((reason(&waiting, "Settled").as_str(), waiting.steps), ("False WaitsForCopies", vec![]), "nor go on");
-    assert!(waiting.status.says.starts_with("shop-1 is replaced when shop-0 has all data"), "{}", waiting.status.says);
+    assert!(waiting.status.says.starts_with("shop-1 is replaced when shop-0 has caught up"), "{}", waiting.status.says);
     database.metadata.annotations = Some([(rollout::ANYWAY.to_owned(), "4".to_owned())].into());
     assert_eq!(rollout::partition(&database, &seen, &made_of, NOW), 1);
 }

@@ -57,7 +57,7 @@ pub(crate) fn found(
         return Err(format!("the snapshot {name} cannot be used: {}", state.says));
     }
     let Some(volume) = volume.filter(|volume| volume.ready && !volume.foreign) else {
-        return Err(format!("the snapshot {name} is not there yet: {}", state.says));
+        return Err(format!("the snapshot {name} is not ready yet: {}", state.says));
     };
     other.map_or(Ok(()), |other| same_engine(new, other))?;
     let at = from.at.as_deref().and_then(|at| at.parse::<Timestamp>().ok());
@@ -65,7 +65,8 @@ pub(crate) fn found(
     if at.zip(cut).is_some_and(|(at, cut)| at.duration_since(cut) < SURELY) {
         let least = SURELY.as_secs();
         return Err(format!(
-            "the snapshot {name} is of {}: say an `at` that is at least {least} s later, none to have it as it is, or an older backup",
+            "the snapshot {name} was taken at {}: set `at` at least {least} s later, omit it to restore the snapshot as it is, \
+             or use an older backup",
             state.at
         ));
     }
@@ -89,8 +90,8 @@ pub(crate) fn same_user(new: &Database, namespace: &str, other: &str, groups: &A
         return Ok(());
     }
     Err(format!(
-        "OpenShift gives each namespace a user of its own, and PostgreSQL starts on nobody else's data: make the database in {namespace}, or say \
-         `from: {{database: {other}, namespace: {namespace}}}`, which copies it from its backups"
+        "OpenShift assigns each namespace its own user, and PostgreSQL does not start on another user's data: create the \
+         database in {namespace}, or set `from: {{database: {other}, namespace: {namespace}}}` to restore from its backups"
     ))
 }
 
@@ -139,7 +140,7 @@ fn name_of_first(new: &Database) -> String {
 pub(crate) fn import(new: &Database, theirs: &DynamicObject) -> Result<(String, Vec<Object>), String> {
     let (spec, handle) = (&theirs.data["spec"], &theirs.data["status"]["snapshotHandle"]);
     if !handle.is_string() || !spec["driver"].is_string() {
-        return Err(format!("VolumeSnapshotContent {} names no snapshot yet", theirs.name_any()));
+        return Err(format!("VolumeSnapshotContent {} has no snapshot handle yet", theirs.name_any()));
     }
     let name = format!("regent-{}", new.uid().unwrap_or_default());
     let labels = json!({ names::MANAGED_BY: MAKER });
@@ -194,7 +195,7 @@ mod tests {
         for early in ["2026-01-01T11:59:59Z", "2026-01-01T12:00:10Z"] {
             assert!(found(&new, &from(early), &backup, Some(&volume), None).is_err_and(|why| why.contains("later")));
         }
-        assert!(found(&new, &Origin::default(), &backup, None, None).is_err_and(|why| why.contains("not there yet")));
+        assert!(found(&new, &Origin::default(), &backup, None, None).is_err_and(|why| why.contains("not ready yet")));
         let mut noon = found(&new, &from("2026-01-01T12:30:00Z"), &backup, Some(&volume), None).unwrap();
         let log = Place {
             store: "s3://b/prod/shop?at=2026-01-01T12:30:00Z".to_owned(),

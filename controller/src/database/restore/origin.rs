@@ -59,20 +59,22 @@ pub fn found(
     let status = other.status.clone().unwrap_or_default();
     let store = status.backup.as_ref().or_else(|| other.saves());
     let Some(store) = store else {
-        return Err(format!("{name} has no backups to begin with: say `backup: {{store: …}}` there"));
+        return Err(format!("{name} has no backups to restore from: set `backup: {{store: …}}` on it"));
     };
     let at = match (backup, &from.at) {
         (Some(backup), _) if backup.state().at.is_empty() => {
-            return Err(format!("the backup {} is not there yet: {}", backup.name_any(), backup.state().says));
+            return Err(format!("the backup {} is not ready yet: {}", backup.name_any(), backup.state().says));
         }
         (Some(backup), Some(_)) => {
-            let words = "`at` goes with `database`, or with a snapshot";
-            return Err(format!("the backup {} has its own instant: {words}", backup.name_any()));
+            let words = "`at` needs `database` or a snapshot";
+            return Err(format!("the backup {} restores to a fixed point in time: {words}", backup.name_any()));
         }
         (Some(backup), None) => Some(backup.state().at),
         (None, at) => at.clone(),
     };
-    let at = at.map(|at| at.parse::<Timestamp>().map_err(|_| format!("`at: {at}` is no instant: write 2026-11-21T10:00:00Z")));
+    let at = at.map(|at| {
+        at.parse::<Timestamp>().map_err(|_| format!("`at: {at}` is not a valid time: use the form 2026-11-21T10:00:00Z"))
+    });
     let at = at.transpose()?;
     let wish = at.map(|at| format!("?at={at}")).unwrap_or_default();
     let founding = backup.map(|backup| backup.state().founding).unwrap_or_default();
@@ -100,7 +102,7 @@ pub(crate) fn same_engine(new: &Database, other: &Database) -> Result<(), String
         return Ok(());
     }
     let (name, engine) = (other.name_any(), other.spec.engine.as_str());
-    Err(format!("{name} is a database of {engine}, and nobody else can read its data: say `engine: {engine}`"))
+    Err(format!("{name} is a {engine} database, and no other engine can read its data: set `engine: {engine}`"))
 }
 
 /// The version with which a copy begins: `tag`, as the old one has it, or the series of the backup that it is made of, where that is another:
@@ -163,18 +165,18 @@ mod tests {
             storage: "13Gi".to_owned(),
             ..DatabaseStatus::default()
         });
-        assert!(found(&new, &from("now"), &shop, None, &[]).is_err_and(|why| why.contains("is no instant")));
+        assert!(found(&new, &from("now"), &shop, None, &[]).is_err_and(|why| why.contains("is not a valid time")));
         let noon = found(&new, &from("2026-11-21T11:00:00+01:00"), &shop, None, &[]).unwrap();
         assert_eq!(noon.place.store, "s3://b/p/prod/shop?at=2026-11-21T10:00:00Z");
         assert_eq!((noon.place.secret.as_deref(), noon.version.as_str(), noon.storage.as_str()), (Some("keys"), "8.4", "13Gi"));
         let mut backup = Backup::new("nightly", BackupSpec { database: "shop".to_owned(), ..BackupSpec::default() });
         let by_backup = Origin { backup: Some("nightly".to_owned()), ..Origin::default() };
-        assert!(found(&new, &by_backup, &shop, Some(&backup), &[]).is_err_and(|why| why.contains("not there yet")));
+        assert!(found(&new, &by_backup, &shop, Some(&backup), &[]).is_err_and(|why| why.contains("not ready yet")));
         backup.status = Some(BackupState { at: "2026-11-20T02:00:00Z".to_owned(), ..BackupState::default() });
         let nightly = found(&new, &by_backup, &shop, Some(&backup), &[]).unwrap();
         assert!(nightly.place.store.ends_with("/shop?at=2026-11-20T02:00:00Z"), "{}", nightly.place.store);
         let both = Origin { at: Some("2026-11-20T02:00:00Z".to_owned()), ..by_backup.clone() };
-        assert!(found(&new, &both, &shop, Some(&backup), &[]).is_err_and(|why| why.contains("its own instant")));
+        assert!(found(&new, &both, &shop, Some(&backup), &[]).is_err_and(|why| why.contains("a fixed point in time")));
         let mut older = backup.clone();
         older.status.as_mut().unwrap().version = "8.0.46".to_owned();
         let mut later = older.clone();

@@ -27,11 +27,11 @@ pub(crate) fn finding(database: &Database, seen: &ObservedState) -> Finding {
     };
     if !database.spec.version.as_ref().is_some_and(is_meant) {
         let remedy = noted.map_or_else(
-            || "say its `version`".to_owned(),
-            |(engine, has)| format!("say `engine: {engine}` and `version: \"{has}\"`, and upgrade afterwards"),
+            || "set its `version`".to_owned(),
+            |(engine, has)| format!("set `engine: {engine}` and `version: \"{has}\"`, and upgrade afterwards"),
         );
         let words =
-            format!("volumes of an earlier database {name} exist, and a newer server would change them for good: {remedy}");
+            format!("volumes of an earlier database {name} exist, and a newer server would change them irreversibly: {remedy}");
         return Err(("HistoryFound", words));
     }
     Ok(())

@@ -61,7 +61,7 @@ pub(crate) fn warning(database: &Database, seen: &ObservedState) -> Option<Strin
     let percent = |volume: VolumeView| 100 - volume.free_bytes.saturating_mul(100) / volume.size_bytes;
     let (member, volume) = full(seen).max_by_key(|(_, volume)| percent(*volume))?;
     let remedy = match database.spec.storage_limit.as_deref() {
-        None => "raise `storage`, or say by `storageLimit` how far it may grow by itself",
+        None => "raise `storage`, or set `storageLimit` to let it grow automatically",
         Some(limit) if bytes(limit).is_some_and(|limit| wanted(database, seen) >= limit) => "raise `storageLimit`",
         Some(_) => return None,
     };

@@ -38,7 +38,7 @@ pub(in crate::database) fn course(database: &Database, seen: &ObservedState, cha
     let Change { tag, has, wanted } = change;
     if database.saves().is_none() {
         let words = format!(
-            "PostgreSQL {wanted} cannot read the data of {has}, and only a database with backups can upgrade them: say `backup: {{store: …}}`"
+            "PostgreSQL {wanted} cannot read the data of {has}, and a major upgrade requires backups: set `backup: {{store: …}}`"
         );
         return refused(database, seen, tag, has, ("MajorVersion", words));
     }
@@ -70,24 +70,26 @@ pub(in crate::database) fn lands(database: &Database, seen: &ObservedState, want
     let doing = match seen.restores.get(&last).and_then(|told| told.status.as_ref()) {
         Some(told) => (!told.over && told.upgrade == Some(UpgradeStep::Begin)).then_some(told.doing.as_str()),
         // The disk of a primary that upgrades its data is busy.
-        None => (has_both && is_up(seen, &last)).then_some("it does not tell how far it is"),
+        None => (has_both && is_up(seen, &last)).then_some("it does not report its progress"),
     };
     if let Some((set, doing)) = seen.set.as_ref().zip(doing) {
         // Its pod alone has the data that may count in a moment, and the others serve if they do not.
-        let words = format!("{last}: {doing}. {} calls that off", restore::next(database, "undo"));
+        let words = format!("{last}: {doing}. {} cancels the upgrade", restore::next(database, "undo"));
         return Course { least: set.partition, told: known, ..Course::stay(set.version.clone(), (UPGRADING, words)) };
     }
     let is_alone = seen.view.as_ref().is_some_and(|view| server(view) == Some(last.as_str()) && copies_of(view).count() == 1);
     if let Some(set) = seen.set.as_ref().filter(|_| is_alone && scale::pods(database, seen) > 1 && is_between(database, seen)) {
         // The data were taken back, and nobody would serve them while that pod is replaced.
-        let words = format!("the servers of {wanted} come when others than {last} have all data");
+        let words = format!("the rollout of {wanted} starts when a member other than {last} has caught up");
         return Course { least: set.partition, ..Course::stay(set.version.clone(), ("UpgradeWaits", words)) };
     }
     let told = known.filter(|known| has_both && same_series(database, &known.to, &wanted)).map(|known| {
         let (name, Upgrade { from, to, .. }) = (name(database), &known);
         let [done, undo] = ["done", "undo"].map(|word| restore::next(database, word));
         let says = format!(
-            "the data are of PostgreSQL {to}: ANALYZE each database, and look at them. kubectl annotate database {name} --overwrite {done} removes those of {from}, which are kept; {undo} brings them back, without what was written since"
+            "the data was upgraded to PostgreSQL {to}: ANALYZE and check each database. kubectl annotate database {name} \
+             --overwrite {done} deletes the retained data of {from}; {undo} rolls back to it and loses all writes since the \
+             upgrade"
         );
         Upgrade { says, failed: String::new(), ..known }
     });
@@ -104,7 +106,7 @@ pub(crate) fn way_back(database: &Database, seen: &ObservedState, wanted: &str) 
     if seen.set.as_ref().is_some_and(|set| set.older.is_some()) {
         let name = name(database);
         return format!(
-            "kubectl annotate database {name} --overwrite {} brings back those of before the upgrade, if they are still kept",
+            "kubectl annotate database {name} --overwrite {} rolls back to the pre-upgrade data, if it is still retained",
             restore::next(database, "undo")
         );
     }
@@ -137,24 +139,28 @@ fn is_kept(database: &Database, seen: &ObservedState) -> bool {
 fn stage(database: &Database, seen: &ObservedState, change: Change<'_>, upgrade: &mut Upgrade, now: &str) -> Stage {
     let wanted = change.wanted;
     let is_tried = seen.set.is_some() && !same_series(database, change.tag, change.has);
-    let waits = |words: &str| Stage { is_tried, step: None, why: ("UpgradeWaits", format!("{wanted} waits: {words}")) };
+    let waits = |words: &str| Stage {
+        is_tried,
+        step: None,
+        why: ("UpgradeWaits", format!("the upgrade to {wanted} is waiting: {words}")),
+    };
     let all = usize::try_from(scale::pods(database, seen)).unwrap_or(0);
     match &seen.view {
-        _ if !database.spec.running => waits("the database sleeps"),
+        _ if !database.spec.running => waits("the database is stopped"),
         _ if is_tried => tried(database, seen, wanted, upgrade, now),
         _ if restore::is_open(database) => {
-            waits(&format!("a restore is under way, which {} gives up", restore::next(database, "undo")))
+            waits(&format!("a restore is in progress; {} cancels it", restore::next(database, "undo")))
         }
         _ if seen.set.as_ref().is_some_and(|set| set.older.is_some()) => waits(&format!(
-            "the data of before the last upgrade are kept, and kubectl annotate database {} --overwrite {} removes them",
+            "the data from before the last upgrade is still retained; kubectl annotate database {} --overwrite {} deletes it",
             name(database),
             restore::next(database, "done")
         )),
         Some(view) if server(view).is_some() && copies_of(view).count() >= all => {
             Stage { is_tried: true, step: None, why: ("RollingOut", first_words(&last_of(database, seen), upgrade)) }
         }
-        Some(view) if server(view).is_some() => waits("it begins when all members have all data"),
-        _ => waits("it begins when somebody serves"),
+        Some(view) if server(view).is_some() => waits("not all members have caught up"),
+        _ => waits("there is no primary"),
     }
 }
 
@@ -175,13 +181,18 @@ fn tried(database: &Database, seen: &ObservedState, wanted: &str, upgrade: &mut 
             None => stage(None, "RollingOut", seen.trouble.clone().unwrap_or_else(|| first_words(&pod, upgrade))),
         };
     }
-    let back = format!("`version: \"{}\"` takes it back", upgrade.from);
+    let back = format!("`version: \"{}\"` rolls back", upgrade.from);
     let Some(told) = told else {
-        return stage(None, "UpgradeWaits", format!("{wanted} waits: {pod} does not tell how far it is; {back}"));
+        return stage(
+            None,
+            "UpgradeWaits",
+            format!("the upgrade to {wanted} is waiting: {pod} does not report its progress; {back}"),
+        );
     };
     if told.kept {
         let words = format!(
-            "{wanted} waits: {pod} keeps other data from before, and kubectl annotate database {name} --overwrite {} removes them; {back}",
+            "the upgrade to {wanted} is waiting: {pod} still retains earlier data, which kubectl annotate database {name} \
+             --overwrite {} deletes; {back}",
             restore::next(database, "done")
         );
         return stage(None, "UpgradeWaits", words);
@@ -190,11 +201,12 @@ fn tried(database: &Database, seen: &ObservedState, wanted: &str, upgrade: &mut 
     let Some(rehearsal) = known.filter(|known| known.error.is_empty()) else {
         let failed = failure(told, known, ms(&upgrade.since)).filter(|(_, at_ms)| ms(now).saturating_sub(*at_ms) < AGAIN);
         let Some((error, _)) = failed else {
-            let words = format!("{pod} upgrades a copy of its data, to see how long that takes");
+            let words = format!("{pod} is rehearsing the upgrade on a copy of its data to measure the duration");
             return stage(Some(UpgradeStep::Rehearse), UPGRADING, words);
         };
         let words = format!(
-            "{wanted} waits, for a copy of the data could not be upgraded: {error}. That is tried again each day, and at once by kubectl regent upgrade {name} --member {pod} --rehearse; {back}"
+            "the upgrade to {wanted} is waiting: the rehearsal on a copy of the data failed: {error}. It is retried daily; to \
+             retry now, run kubectl regent upgrade {name} --member {pod} --rehearse; {back}"
         );
         return stage(None, "UpgradeWaits", words);
     };
@@ -203,18 +215,19 @@ fn tried(database: &Database, seen: &ObservedState, wanted: &str, upgrade: &mut 
             return stage(None, "WaitsForWindow", words);
         }
         (upgrade.asked, upgrade.failed) = (said(database).to_owned(), String::new());
-        return stage(Some(UpgradeStep::Begin), UPGRADING, format!("{pod} upgrades its data"));
+        return stage(Some(UpgradeStep::Begin), UPGRADING, format!("{pod} is upgrading its data"));
     }
     if told.upgrade == Some(UpgradeStep::Begin) && upgrade.failed.is_empty() {
         upgrade.failed.clone_from(&told.error);
     }
     let failed = match upgrade.failed.as_str() {
         "" => String::new(),
-        why => format!("the upgrade was not done, and the data are as they were: {why}. "),
+        why => format!("the upgrade did not complete, and the data is unchanged: {why}. "),
     };
     let (seconds, next) = (rehearsal.seconds, next_word(said(database), wanted));
     let words = format!(
-        "{failed}PostgreSQL {wanted} takes the data, and nobody can write for about {seconds} s meanwhile: kubectl annotate database {name} --overwrite {UPGRADE}={next} upgrades them; {back}"
+        "{failed}PostgreSQL {wanted} passed the rehearsal, and the upgrade will block writes for about {seconds} s: kubectl \
+         annotate database {name} --overwrite {UPGRADE}={next} starts it; {back}"
     );
     stage(None, "WaitsForWord", words)
 }
@@ -222,7 +235,8 @@ fn tried(database: &Database, seen: &ObservedState, wanted: &str, upgrade: &mut 
 fn first_words(pod: &str, upgrade: &Upgrade) -> String {
     let Upgrade { from, to, .. } = upgrade;
     format!(
-        "pod {pod} gets the programs of {to} beside those of {from}, which serve its data; the others stay as they are, and `version: \"{from}\"` takes it back"
+        "pod {pod} gets the binaries of {to} and keeps running {from}; the others are unchanged, and `version: \"{from}\"` \
+         rolls back"
     )
 }
 

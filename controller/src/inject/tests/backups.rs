@@ -166,7 +166,7 @@ fn the_archives_part_of_the_agents_own_volume_is_made_before_it_is_mounted() {
 #[test]
 fn a_directory_of_backups_is_one_volume_for_all_pods() {
     let mut before = with(json!({ "regent.dev/backup-store": "file:///backups/a" }));
-    assert!(refusal(&before).to_string().contains("add a volume named regent-backup"));
+    assert!(refusal(&before).to_string().contains("add a shared volume named regent-backup"));
     before["spec"]["volumes"]
         .as_array_mut()
         .unwrap()

@@ -19,5 +19,5 @@ fn the_agent_gets_the_server_outside_and_the_id_of_the_first_member() {
     assert!(pod["spec"]["volumes"].as_array().unwrap().contains(&volume("old-server")));
     assert!(refusal(&with(json!({ FIRST_ID: "0" }))).to_string().contains("from 1"));
     let both = json!({ SECRET: "old-server", "regent.dev/existing-data": "adopt" });
-    assert!(refusal(&with(both)).to_string().contains("begins with one database"));
+    assert!(refusal(&with(both)).to_string().contains("only one data source"));
 }

@@ -385,7 +385,7 @@ fn variables_of_the_images_are_obeyed_or_named() {
     ]);
     let injection = inject(&before, KNOWN, &options()).unwrap();
     assert_eq!(env(agent(&apply(&before, &injection)), "REGENT_ROOT_HOST")["value"], "localhost");
-    let wanted = "MYSQL_RANDOM_ROOT_PASSWORD counts for nothing: there is a root account only where its password is given";
+    let wanted = "MYSQL_RANDOM_ROOT_PASSWORD is ignored: a root account exists only if its password is set";
     assert_eq!(injection.warnings, [wanted]);
     let mut before = pod("postgres:17", "/var/lib/postgresql/data");
     before["spec"]["containers"][0]["env"] = json!([{ "name": "POSTGRES_INITDB_ARGS", "value": "--locale=de_DE.UTF-8" }]);
@@ -521,7 +521,7 @@ fn a_misspelt_annotation_is_told() {
     let mut before = mysql();
     before["metadata"]["annotations"] = json!({ "regent.dev/entrypont": "[]" });
     let injection = inject(&before, KNOWN, &options()).unwrap();
-    assert_eq!(injection.warnings, ["the annotation regent.dev/entrypont means nothing to Regent"]);
+    assert_eq!(injection.warnings, ["the annotation regent.dev/entrypont is unknown to Regent"]);
 }
 
 #[test]
@@ -551,7 +551,10 @@ fn a_server_that_is_adopted_keeps_the_arguments_that_are_regents_own_and_nobody_
         assert!(inject(&before, KNOWN, &options()).is_err(), "a new cluster would not do what they say");
         before["metadata"]["annotations"] = json!({ "regent.dev/existing-data": "adopt" });
         let injection = inject(&before, KNOWN, &options()).unwrap();
-        assert!(injection.warnings.iter().any(|text| text.contains("_file") && text.contains("old server alone")), "{image}");
+        assert!(
+            injection.warnings.iter().any(|text| text.contains("_file") && text.contains("only to the old server")),
+            "{image}"
+        );
         let after = apply(&before, &injection);
         let adopts = after["spec"]["initContainers"].as_array().unwrap().iter().find(|first| first["name"] == "regent-adopt");
         assert_eq!(env(adopts.unwrap(), "REGENT_OLD_ARGUMENTS")["value"], args.to_string());

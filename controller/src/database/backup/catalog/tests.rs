@@ -95,7 +95,7 @@ fn who_asks_for_a_backup_gets_the_next_one_that_is_made() {
     let mut without = database();
     without.spec.backup = None;
     let refused = steps(&without, &ObservedState { backups: None, ..seen(vec![], vec![record("b", None)]) }, now());
-    assert!(matches!(&refused[..], [Step::Note { state, .. }] if state.says.contains("has no store")), "{refused:?}");
+    assert!(matches!(&refused[..], [Step::Note { state, .. }] if state.says.contains("has no backup repository")), "{refused:?}");
 }
 
 #[test]

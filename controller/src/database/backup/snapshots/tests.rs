@@ -50,25 +50,19 @@ fn a_snapshot_is_cut_of_a_replica_and_counts_when_a_copy_has_worked() {
         ("", "", None, Trial::None, r#"cut shop-2 "data-shop-2" "fast""#),
         ("Making", "", Some(uncut.clone()), Trial::None, ""),
         ("Making", "", Some(taken()), Trial::None, "end shop-2 u, Making 2026-01-01T12:00:00Z"),
-        ("Making", NOW, Some(stored), Trial::None, "Making the storage has cut it, and stores it"),
+        ("Making", NOW, Some(stored), Trial::None, "Making the storage has taken the snapshot and is saving it"),
         ("Making", NOW, Some(taken()), Trial::None, r#"try shop-2 "noon" "12Gi""#),
         ("Taken", NOW, Some(taken()), Trial::Good, "Verified 2026-01-01T12:00:00Z"),
         ("Taken", NOW, Some(taken()), Trial::Bad("torn".to_owned()), "Failed torn"),
-        (
-            "Taken",
-            NOW,
-            Some(taken()),
-            Trial::Untold("evicted".to_owned()),
-            "Ready it can be used, and could not be tried out: evicted",
-        ),
-        ("Taken", NOW, None, Trial::None, "Failed its VolumeSnapshot is gone: make another Backup"),
+        ("Taken", NOW, Some(taken()), Trial::Untold("evicted".to_owned()), "Ready usable, but could not be verified: evicted"),
+        ("Taken", NOW, None, Trial::None, "Failed its VolumeSnapshot is gone: create another Backup"),
     ] {
         assert_eq!(next(state, at, volume, trial), expected, "{state} {at}");
     }
     let foreign = next("", "", Some(Taken { foreign: true, ..taken() }), Trial::None);
-    assert!(foreign.starts_with("Failed a VolumeSnapshot noon was made by somebody else"), "{foreign}");
+    assert!(foreign.starts_with("Failed VolumeSnapshot noon exists and was not created for this Backup"), "{foreign}");
     let late = next("Making", "", Some(Taken { made: Timestamp::UNIX_EPOCH, ..uncut }), Trial::None);
-    assert!(late.starts_with("Failed the storage did not begin it"), "{late}");
+    assert!(late.starts_with("Failed the storage did not start the snapshot"), "{late}");
 }
 
 #[test]
