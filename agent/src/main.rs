@@ -2,10 +2,13 @@
 //!
 //! The doc comments on commands and arguments are its `--help` text and the source of `docs/reference/regent.md`.
 
+mod failure;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use regent_core::Reason;
 use regent_dataops::migrate::{adopt, online};
 use regent_dataops::{archiver, backup, restore, upgrade};
 use regent_node::config::ignored_files;
@@ -168,11 +171,39 @@ struct CertsArgs {
     members: Vec<(u64, String)>,
 }
 
+impl Command {
+    /// The code of an error that has no more specific one.
+    fn fallback_reason(&self) -> Reason {
+        match self {
+            Self::Agent(_) | Self::Run(_) | Self::Restart => Reason::AgentFailed,
+            Self::Supervise(_) => Reason::SupervisorFailed,
+            Self::Check { .. } => Reason::ConfigInvalid,
+            Self::Archive(_) | Self::Backup(_) => Reason::BackupFailed,
+            Self::Restore(_) | Self::Volume(_) => Reason::RestoreFailed,
+            Self::Adopt(_) | Self::MoveIn(_) => Reason::MigrationFailed,
+            Self::Upgrade(_) => Reason::UpgradeFailed,
+            Self::Certs(_) | Self::Versions | Self::Install { .. } | Self::Carry { .. } | Self::Folder { .. } => {
+                Reason::SetupFailed
+            }
+        }
+    }
+}
+
 fn main() -> ExitCode {
     if let Some(code) = regent_supervisor::main_if_internal(std::env::args_os()) {
         return code;
     }
-    let result = match Cli::parse().command {
+    let command = match Cli::try_parse() {
+        Ok(cli) => cli.command,
+        Err(error) if error.use_stderr() => {
+            let _printed = error.print();
+            eprintln!("regent: {}", Reason::InvalidRequest.tag("invalid command line"));
+            return ExitCode::from(2);
+        }
+        Err(help) => help.exit(),
+    };
+    let fallback = command.fallback_reason();
+    let result = match command {
         Command::Agent(args) if args.kubernetes && !args.kept => {
             logs::start(args.log_format);
             match pod::keep("--kept") {
@@ -183,7 +214,7 @@ fn main() -> ExitCode {
         Command::Agent(args) => agent(&args),
         Command::Run(args) => run_both(&args),
         Command::Supervise(args) => match temporary::bind(args.bound_to) {
-            Ok(()) => return regent_supervisor::run(supervise(args)),
+            Ok(()) => return run_supervisor(args),
             Err(error) => Err(error),
         },
         Command::Archive(args) => archiver::run(&args),
@@ -220,7 +251,7 @@ fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("regent: {error:#}");
+            eprintln!("regent: {}", failure::tagged(&error, fallback));
             ExitCode::FAILURE
         }
     }
@@ -246,20 +277,22 @@ fn agent(args: &AgentArgs) -> anyhow::Result<()> {
 
 /// The settings file, read, and where it is.
 fn settings(args: &AgentArgs) -> anyhow::Result<(config::Config, &std::path::Path)> {
-    let Some(path) = &args.config else { anyhow::bail!("give the settings file by --config") };
+    let Some(path) = &args.config else { anyhow::bail!("specify the configuration file with --config") };
     Ok((config::Config::load(path)?, path))
 }
 
 /// The supervisor as a child process of its own: it must survive the agent, and the agent must not be its thread.
 fn run_both(args: &AgentArgs) -> anyhow::Result<()> {
-    anyhow::ensure!(!args.kubernetes, "--kubernetes is for `regent agent`: in a pod supervisor and agent run apart");
+    anyhow::ensure!(
+        !args.kubernetes,
+        Reason::InvalidRequest.tag("--kubernetes is for `regent agent`: in a pod, the supervisor and the agent run separately")
+    );
     let (config, path) = settings(args)?;
     let mut child = None;
     if let (Some(supervisor), Some(database)) = (&config.supervisor, &config.database) {
         anyhow::ensure!(
             !supervisor.command.is_empty(),
-            "{}: `regent run` needs supervisor.command, for example [mysqld]",
-            path.display()
+            Reason::ConfigInvalid.tag(format!("{}: `regent run` needs supervisor.command, for example [mysqld]", path.display()))
         );
         let mut command = std::process::Command::new(std::env::current_exe()?);
         command.arg("supervise").arg("--socket").arg(&supervisor.socket);
@@ -282,6 +315,16 @@ fn run_both(args: &AgentArgs) -> anyhow::Result<()> {
         child.wait()?;
     }
     result
+}
+
+fn run_supervisor(args: SuperviseArgs) -> ExitCode {
+    // The parent of a temporary server reports the supervisor's last line, and adds its own code.
+    let is_temporary = args.bound_to.is_some();
+    let code = regent_supervisor::run(supervise(args));
+    if code != ExitCode::SUCCESS && !is_temporary {
+        eprintln!("regent: {}", Reason::SupervisorFailed.tag("the supervisor failed"));
+    }
+    code
 }
 
 fn supervise(args: SuperviseArgs) -> Options {
@@ -310,7 +353,9 @@ fn check(path: &std::path::Path) -> anyhow::Result<()> {
         regent_core::server_settings::check_run(config.engine, name, value)?;
     }
     if let Some(rules) = config.database.as_ref().and_then(|database| database.rules_source().ok().flatten()) {
-        rules.read().map_err(|why| anyhow::anyhow!("the rules for clients: {why}"))?;
+        rules
+            .read()
+            .map_err(|why| anyhow::anyhow!(Reason::ClientRulesInvalid.tag(format!("client authentication rules: {why}"))))?;
     }
     if let Some(backup) = &config.backup {
         regent_archive::Store::open(&backup.settings())?;
@@ -321,13 +366,11 @@ fn check(path: &std::path::Path) -> anyhow::Result<()> {
     }
     let open = |database: &&config::Database| database.root_password_file.is_some() && database.root_host == "%";
     if config.engine != regent_core::EngineKind::Postgres && config.database.as_ref().filter(open).is_some() {
-        println!(
-            "`root` may log in from everywhere, as with the databases' own images: `root_host: localhost` keeps it to this machine"
-        );
+        println!("`root` may log in from any host, as in the official images: `root_host: localhost` restricts it to this host");
     }
     let overruled = adopt::overruled(&config);
     if !overruled.is_empty() {
-        println!("Regent's own, whatever the adopted server had: {}", overruled.join(", "));
+        println!("Regent overrides these parameters of the adopted server: {}", overruled.join(", "));
     }
     if let Some(said) = ignored_files::settings(&config) {
         println!("{said}");
@@ -336,7 +379,7 @@ fn check(path: &std::path::Path) -> anyhow::Result<()> {
 }
 
 fn parse_member(text: &str) -> Result<(u64, String), String> {
-    let wrong = || format!("'{text}' is no ID=NAME, for example 1=m1");
+    let wrong = || format!("'{text}' is not ID=NAME, for example 1=m1");
     let (id, name) = text.split_once('=').ok_or_else(wrong)?;
     Ok((id.parse().map_err(|_| wrong())?, name.to_owned()))
 }

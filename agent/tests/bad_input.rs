@@ -188,7 +188,7 @@ fn an_impossible_time_out_is_told_with_the_inequality() {
 fn a_member_id_that_is_there_twice_is_named() {
     let mut member = Member::new();
     member.replace("id: 2", "id: 3");
-    member.refused(&["regent.yaml", "id 3 is there twice", "every member needs its own"]);
+    member.refused(&["regent.yaml", "id 3 is listed twice", "every member needs its own"]);
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn a_password_file_that_is_missing_or_empty_is_named() {
 #[test]
 fn a_port_in_use_is_named() {
     for (index, name, words) in
-        [(0, "peer", "by `listen.peer`"), (1, "api", "open API port"), (2, "read_write", "open router port")]
+        [(0, "peer", "set `listen.peer`"), (1, "api", "open API port"), (2, "read_write", "open router port")]
     {
         let mut member = Member::new();
         let taken = member.ports[index].local_addr().expect("bound");
@@ -229,7 +229,7 @@ fn a_port_in_use_is_named() {
         member.listen(&any.replace(&format!("{name}: 0"), &format!("{name}: {}", taken.port())));
         let said = member.refusal("agent");
         assert!(said.contains(words), "'{words}' is missing in: {said}");
-        assert!(said.contains(&taken.to_string()) && said.contains("choose a free address"), "{said}");
+        assert!(said.contains(&taken.to_string()) && said.contains("a free address"), "{said}");
     }
 }
 

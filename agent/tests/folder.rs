@@ -106,7 +106,7 @@ fn the_agents_folder_goes_to_its_own_user_and_back_and_is_never_there_twice() {
 
     // An agent that runs as the database's user must not begin with nothing.
     let refused = volume.install(&[]);
-    assert!(!refused.status.success() && said(&refused).contains("which gives the folder back"), "{}", said(&refused));
+    assert!(!refused.status.success() && said(&refused).contains("which transfers the directory back"), "{}", said(&refused));
 
     good(&volume.run(AGENT, &["folder", "--share", "FOLDER"]));
     good(&volume.install(&["--take"]));
@@ -121,11 +121,11 @@ fn on_a_volume_that_exchanges_no_folders_the_group_is_enough_unless_somebody_ins
     fs::set_permissions(volume.path(""), Permissions::from_mode(0o3775)).expect("its mode");
     good(&volume.install(&["--share"]));
     let refused = volume.run(AGENT, &["folder", "FOLDER"]);
-    assert!(!refused.status.success() && said(&refused).contains("cannot exchange"), "{}", said(&refused));
+    assert!(!refused.status.success() && said(&refused).contains("cannot swap"), "{}", said(&refused));
     for _start in 0..2 {
         let shared = volume.run(AGENT, &["folder", "--or-group", "FOLDER"]);
         good(&shared);
-        assert!(said(&shared).contains("leaves the agent's folder to the database's user"), "{}", said(&shared));
+        assert!(said(&shared).contains("the database's user keeps access"), "{}", said(&shared));
         volume.belongs_to(DATABASE);
         assert_eq!(mode(&volume.path("regent-agent")) & 0o070, 0o070, "the agent has no way in");
         good(&volume.install(&["--share"]));

@@ -134,15 +134,20 @@ fn names(dir: &Path) -> Vec<String> {
 fn a_wish_is_answered_before_anything_is_touched() {
     let world = World::new();
     let (good, said) = world.run("mariadb", &["--latest", "--dry-run"]);
-    assert!(good && said.contains("mariadb 11.8.2") && said.contains("never tried out") && said.contains("dry run"), "{said}");
-    world
-        .refused(&["--at", "2026-11-20T10:00:00Z"], &["cannot bring the database to", "nearest instant is 2026-11-21T10:00:00Z"]);
+    assert!(good && said.contains("mariadb 11.8.2") && said.contains("never verified") && said.contains("dry run"), "{said}");
+    world.refused(
+        &["--at", "2026-11-20T10:00:00Z"],
+        &["do not cover", "[TargetOutOfRange]", "nearest restorable time is 2026-11-21T10:00:00Z"],
+    );
     world.refused(&["--at", "2026-11-21 10:00:00"], &["always with the time zone"]);
     world.refused(&["--before", "nonsense"], &["names no transaction", "0-1-4711"]);
-    world.refused(&["--latest", "--from", "shpo"], &["no backups of a cluster 'shpo'", "--from"]);
-    world.refused(&["--latest", "--store", "s4://bucket"], &["s4", "file:///"]);
-    world.refused(&["--latest", "--store", "file:///does/not/exist"], &["there is no directory /does/not/exist"]);
-    world.refused(&["--done"], &["nothing is kept"]);
+    world.refused(&["--latest", "--from", "shpo"], &["no backups of a cluster 'shpo'", "[NoBaseBackup]", "--from"]);
+    world.refused(&["--latest", "--store", "s4://bucket"], &["s4", "[ConfigInvalid]", "file:///"]);
+    world.refused(
+        &["--latest", "--store", "file:///does/not/exist"],
+        &["there is no directory /does/not/exist", "[RepositoryUnreachable]"],
+    );
+    world.refused(&["--done"], &["no pre-restore data", "[NoRollbackData]"]);
     for wish in ["--done", "--undo", "--follow"] {
         world.refused(&[wish, "--dry-run"], &["cannot be used with"]);
     }
@@ -151,7 +156,7 @@ fn a_wish_is_answered_before_anything_is_touched() {
     assert_eq!(names(&world.path("data")), [""; 0], "something was made in the data directory's place");
     fs::create_dir(world.path("data/db")).expect("a data directory");
     fs::write(world.path("data/db/orders"), "somebody's data").expect("data");
-    world.refused(&["--latest"], &["data/db is not empty", "--in-place"]);
+    world.refused(&["--latest"], &["data/db is not empty", "[DataDirectoryNotEmpty]", "--in-place"]);
     assert_eq!(names(&world.path("data/db")), ["orders"]);
 }
 
@@ -182,7 +187,7 @@ fn another_cluster_of_the_same_name_is_restored_only_by_its_identity() {
     let world = World::new();
     world.back_up("two", None);
     let latest = ["--latest", "--dry-run"];
-    world.refused(&latest, &["more than one history", "--founding", "one (since", "two (since"]);
+    world.refused(&latest, &["more than one backup history", "[TargetAmbiguous]", "--founding", "one (since", "two (since"]);
     let (good, said) = world.run("mariadb", &["--latest", "--dry-run", "--founding=two"]);
     assert!(good && said.contains("history  two"), "{said}");
     // What lies on this member says whose it is.
@@ -191,7 +196,7 @@ fn another_cluster_of_the_same_name_is_restored_only_by_its_identity() {
     world.refused(&latest, &["the restore would fail", "--in-place"]);
     let (good, said) = world.run("mariadb", &["--latest", "--dry-run", "--in-place"]);
     assert!(good && said.contains("history  one"), "{said}");
-    world.refused(&["--at", "2026-11-20T10:00:00Z"], &["nearest instant", "--founding", "two (since"]);
+    world.refused(&["--at", "2026-11-20T10:00:00Z"], &["nearest restorable time", "--founding", "two (since"]);
 }
 
 #[test]
@@ -205,7 +210,7 @@ fn a_key_that_opens_nothing_is_found_out_before_anything_is_brought_back() {
         world.run("mariadb", &["--latest", "--dry-run", "--founding=two", "--store", &store, "--key", &key])
     };
     let (good, said) = with(&public);
-    assert!(!good && said.contains("give the secret key file"), "{said}");
+    assert!(!good && said.contains("specify the secret key file") && said.contains("[BackupKeyInvalid]"), "{said}");
     let (good, said) = with(&secret);
     assert!(good, "{said}");
 }

@@ -36,7 +36,7 @@ impl Agent {
         // Plain HTTP to this very machine: nobody's certificates are trusted.
         let nobody = crate::store::trust(rustls::RootCertStore::empty())?;
         let client = reqwest::Client::builder().no_proxy().timeout(LIMIT).tls_backend_preconfigured(nobody).build();
-        let client = client.map_err(|error| Error::Invalid(format!("no HTTP: {error}")))?;
+        let client = client.map_err(|error| Error::Invalid(format!("cannot create an HTTP client: {error}")))?;
         Ok(Self { client, url: format!("http://{}", SocketAddr::new(host, port)) })
     }
 

@@ -166,8 +166,7 @@ impl Walk {
                 }
                 if left[..4] != *MAGIC {
                     return Err(
-                        "it is no binary log, or an encrypted one: Regent archives logs that the server does not encrypt"
-                            .to_owned(),
+                        "it is not a binary log, or it is encrypted: Regent archives only unencrypted binary logs".to_owned()
                     );
                 }
                 self.rest = 4;
@@ -230,7 +229,7 @@ impl Walk {
             kind::STOP | kind::ROTATE | kind::INCIDENT | kind::MARIADB_CHECKPOINT => self.close(),
             kind::ANONYMOUS => return Err("it has transactions without GTIDs".to_owned()),
             kind::MARIADB_ENCRYPTION => {
-                return Err("it is encrypted: Regent archives logs that the server does not encrypt".to_owned());
+                return Err("it is encrypted: Regent archives only unencrypted binary logs".to_owned());
             }
             _ => {
                 let ends = match kind {

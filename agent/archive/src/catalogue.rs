@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use jiff::Timestamp;
+use regent_core::Reason;
 use regent_core::position::{GtidSet, Lsn, MariadbGtids, Position};
 use serde::Serialize;
 
@@ -242,7 +243,7 @@ impl Catalogue {
     /// The store does not have what is needed; with the nearest instants for which it has.
     pub fn answer(&self, wish: &Wish) -> Result<Plan, Refusal> {
         if self.reaches_of_bases().next().is_none() {
-            let why = "there is no finished backup yet: `regentctl backup now` makes one".to_owned();
+            let why = Reason::NoBaseBackup.tag("there is no finished backup yet: take one with `regentctl backup now`");
             return Err(Refusal { why, before: None, after: None });
         }
         match wish {
@@ -265,8 +266,9 @@ impl Catalogue {
     pub fn go_on(mut self, copy: Base, wish: &Wish) -> Result<Plan, Refusal> {
         self.bases = vec![copy];
         if self.reaches_of_bases().next().is_none() {
-            let why =
-                "no log goes on from this copy: it holds what the cluster gave up in a failover; take another one".to_owned();
+            let why = Reason::ArchiveGap.tag(
+                "the archive does not continue from this copy, which has transactions that a failover discarded: use another one",
+            );
             return Err(Refusal { why, before: None, after: None });
         }
         self.answer(wish)
@@ -282,18 +284,17 @@ impl Catalogue {
             }
         }
         let window = self.window();
-        Err(Refusal {
-            why: format!("the store cannot bring the database to {at}"),
-            before: window.iter().map(|span| span.to).filter(|to| *to <= at).max(),
-            after: window.iter().map(|span| span.from).filter(|from| *from >= at).min(),
-        })
+        let before = window.iter().map(|span| span.to).filter(|to| *to <= at).max();
+        let after = window.iter().map(|span| span.from).filter(|from| *from >= at).min();
+        let reason = if before.is_some() && after.is_some() { Reason::ArchiveGap } else { Reason::TargetOutOfRange };
+        Err(Refusal { why: reason.tag(format!("the backups do not cover {at}")), before, after })
     }
 
     fn before(&self, text: &str, wish: &Wish) -> Result<Plan, Refusal> {
         let refuse = |why: String| Refusal { why, before: None, after: None };
         let named = Named::read(text, &self.bases[0].manifest.position).map_err(refuse)?;
         let Some(place) = self.find(&named) else {
-            return Err(refuse(format!("the log in the store has no transaction {text}")));
+            return Err(refuse(Reason::TargetOutOfRange.tag(format!("the archive has no transaction {text}"))));
         };
         // A base within that very piece may hold the transaction already.
         let fits =
@@ -302,7 +303,10 @@ impl Catalogue {
         fitting.sort_by_key(|(_, reach)| reach.first < place || matches!(named, Named::Position(_) | Named::Lsn(_)));
         match fitting.pop() {
             Some((base, reach)) => Ok(self.plan(base, &reach, place + 1, wish)),
-            None => Err(refuse(format!("no backup from before transaction {text} is left whose log reaches it"))),
+            None => Err(refuse(
+                Reason::TargetOutOfRange
+                    .tag(format!("no remaining base backup precedes transaction {text} with a continuous archive up to it")),
+            )),
         }
     }
 
@@ -407,7 +411,9 @@ impl Named {
         let named =
             read.filter(|named| !matches!(named, Self::Position(position) if position.is_empty() || Gtid::read(text).is_none()));
         named.ok_or_else(|| {
-            format!("'{text}' names no transaction, or several: give the first one to leave out, for example, {example}")
+            Reason::InvalidRequest.tag(format!(
+                "'{text}' names no transaction, or several: give the first one to leave out, for example, {example}"
+            ))
         })
     }
 
@@ -432,8 +438,8 @@ impl Named {
 impl fmt::Display for Nearest<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.0, self.1) {
-            (Some(before), Some(after)) => write!(f, "; the nearest instants are {before} and {after}"),
-            (Some(instant), None) | (None, Some(instant)) => write!(f, "; the nearest instant is {instant}"),
+            (Some(before), Some(after)) => write!(f, "; the nearest restorable times are {before} and {after}"),
+            (Some(instant), None) | (None, Some(instant)) => write!(f, "; the nearest restorable time is {instant}"),
             (None, None) => Ok(()),
         }
     }

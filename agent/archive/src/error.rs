@@ -18,9 +18,7 @@ pub enum Error {
         why: String,
     },
     /// A name is in use, with other contents: nothing is overwritten.
-    #[error(
-        "{store}: {name} is there already, with other contents: give each cluster a path of its own, and end the other writer"
-    )]
+    #[error("{store}: {name} already exists with other contents: give each cluster its own path, and stop the other writer")]
     Taken {
         /// Its URL.
         store: String,
@@ -28,7 +26,7 @@ pub enum Error {
         name: String,
     },
     /// There may be room again.
-    #[error("{store}: the store is full: give it more room, or keep less (backup.keep)")]
+    #[error("{store}: the repository is full: add space, or shorten the retention (backup.keep)")]
     Full {
         /// Its URL.
         store: String,
@@ -50,7 +48,7 @@ pub enum Error {
         name: String,
     },
     /// Something in the store cannot be read.
-    #[error("{name} in the store cannot be read: {why}")]
+    #[error("{name} in the repository cannot be read: {why}")]
     Damaged {
         /// Its name in the store.
         name: String,

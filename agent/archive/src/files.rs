@@ -8,8 +8,8 @@ use std::io::Read as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use regent_core::EngineKind;
 use regent_core::position::{Lsn, Position, WalPosition};
+use regent_core::{EngineKind, Reason};
 
 use crate::catalogue::{Plan, Wish};
 use crate::error::Error;
@@ -68,7 +68,8 @@ impl Files {
         let windows = write_times::decode(piece, bytes);
         for (index, extent) in piece.extents.iter().enumerate() {
             let some = usize::try_from(extent.bytes).ok().filter(|some| *some <= bytes.len());
-            let (own, rest) = bytes.split_at(some.ok_or_else(|| Error::damaged(&extent.file, "its piece ends too early"))?);
+            let (own, rest) =
+                bytes.split_at(some.ok_or_else(|| Error::damaged(&extent.file, "its archived chunk is truncated"))?);
             bytes = rest;
             let goes_on = self.open.as_ref().is_some_and(|(reign, file, ..)| (*reign, file) == (piece.reign, &extent.file));
             if !goes_on || (extent.offset == 0 && extent.bytes > 0) {
@@ -100,7 +101,7 @@ impl Files {
 
     fn begin(&mut self, reign: Reign, name: &str) -> Result<(), Error> {
         if name.contains('/') || name.starts_with('.') {
-            return Err(Error::damaged(name, "it is no name of a log file"));
+            return Err(Error::damaged(name, "it is not a valid log file name"));
         }
         // Members name their binary logs alike, whatever is in them; a segment of the WAL is the same on all of them.
         let folder = if self.engine == EngineKind::Postgres { self.into.clone() } else { self.into.join(reign.to_string()) };
@@ -161,9 +162,9 @@ impl Files {
     /// A log that is not cut at the target transaction would restore what was to be left out.
     fn check_target(&self, was_met: bool) -> Result<(), Error> {
         match &self.plan.wish {
-            Wish::Before(text) if !was_met => {
-                Err(Error::Invalid(format!("the log after the base backup has no transaction {text}")))
-            }
+            Wish::Before(text) if !was_met => Err(Error::Invalid(
+                Reason::TargetOutOfRange.tag(format!("the log after the base backup has no transaction {text}")),
+            )),
             _ => Ok(()),
         }
     }
@@ -223,7 +224,7 @@ impl Files {
                 size = segment_size(path)?;
             }
             let Some((timeline, number)) = segment(name, size) else {
-                return Err(Error::damaged(name, "it is no segment of the WAL"));
+                return Err(Error::damaged(name, "it is not a WAL segment"));
             };
             let fork = last.ancestors.iter().find(|(ancestor, _)| *ancestor == timeline).map(|(_, fork)| fork.0);
             let counts = if timeline == last.timeline { true } else { fork.is_some_and(|fork| number * size < fork) };
@@ -333,7 +334,7 @@ pub(crate) fn segment_size(path: &Path) -> Result<u64, Error> {
     if size.is_power_of_two() && (1 << 20..=1 << 30).contains(&size) {
         return Ok(size);
     }
-    Err(Error::damaged(&path.display().to_string(), "it does not begin as a segment of the WAL does"))
+    Err(Error::damaged(&path.display().to_string(), "it has no valid WAL segment header"))
 }
 
 #[cfg(test)]

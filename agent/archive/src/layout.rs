@@ -216,7 +216,7 @@ impl FromStr for Reign {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let numbers = text.split_once('.').and_then(|(generation, epoch)| Some((generation.parse().ok()?, epoch.parse().ok()?)));
-        let (generation, epoch) = numbers.ok_or_else(|| format!("'{text}' names no epoch"))?;
+        let (generation, epoch) = numbers.ok_or_else(|| format!("'{text}' is not a valid epoch"))?;
         Ok(Self { generation, epoch: Epoch(epoch) })
     }
 }
@@ -281,11 +281,7 @@ impl FromStr for BaseId {
     /// Letters, digits and hyphens: it becomes part of paths.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let good = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-        if good {
-            Ok(Self(text.to_owned()))
-        } else {
-            Err(format!("'{text}' is no name of a backup: `regentctl backup list` prints them"))
-        }
+        if good { Ok(Self(text.to_owned())) } else { Err(format!("'{text}' is not a backup name: see `regentctl backup list`")) }
     }
 }
 

@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use regent_core::Reason;
 
 use crate::catalogue::{Base, Catalogue, Plan, Refusal, Twice, Wish};
 use crate::layout::{Founding, cluster_and_life, founding_id};
@@ -72,7 +73,7 @@ impl Answer {
         let begun = |plan: Plan| {
             let base = catalogue.bases().iter().find(|base| base.id == plan.base).cloned();
             base.map(|base| (plan, base)).ok_or_else(|| Refusal {
-                why: "its backup is gone".to_owned(),
+                why: Reason::NoBaseBackup.tag("its base backup no longer exists"),
                 before: None,
                 after: None,
             })
@@ -146,7 +147,8 @@ fn one_of(answers: Vec<Answer>) -> Result<Answer, Refusal> {
 
 fn ambiguous<'a>(answers: impl Iterator<Item = &'a Answer>) -> Refusal {
     let names: Vec<String> = answers.map(Answer::describe).collect();
-    let why = format!("more than one history of this name has that, say which one is meant by --founding: {}", names.join(", "));
+    let why = Reason::TargetAmbiguous
+        .tag(format!("more than one backup history covers the target, select one with --founding: {}", names.join(", ")));
     Refusal { why, before: None, after: None }
 }
 
@@ -157,8 +159,10 @@ fn nearest(mut refusals: Vec<Refusal>) -> Refusal {
     // One without a finished backup says nothing about the others.
     let place = refusals.iter().rposition(|refusal| refusal.before.is_some() || refusal.after.is_some());
     let told = place.map(|place| refusals.swap_remove(place)).or_else(|| refusals.pop());
-    let why =
-        told.map_or_else(|| "there is no backup of these data yet: `regentctl backup now` makes one".to_owned(), |told| told.why);
+    let why = told.map_or_else(
+        || Reason::NoBaseBackup.tag("there is no backup of these data yet: take one with `regentctl backup now`"),
+        |told| told.why,
+    );
     Refusal { why, before, after }
 }
 

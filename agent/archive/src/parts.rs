@@ -51,7 +51,10 @@ pub(crate) fn plan(root: &Path) -> Result<Vec<Vec<Item>>, Error> {
             let about = entry.metadata().map_err(Error::local("read", &full))?;
             let mode = about.permissions().mode() & 0o7777;
             if path.to_str().is_none() {
-                return Err(Error::Invalid(format!("{} is no text, and cannot be named in a store: rename it", full.display())));
+                return Err(Error::Invalid(format!(
+                    "the name of {} is not valid UTF-8, so it cannot be backed up: rename it",
+                    full.display()
+                )));
             }
             if about.is_dir() {
                 put(Item::Folder { path: path.clone(), mode }, 0);
@@ -59,7 +62,7 @@ pub(crate) fn plan(root: &Path) -> Result<Vec<Vec<Item>>, Error> {
             } else if about.is_symlink() {
                 let to = std::fs::read_link(&full).map_err(Error::local("read", &full))?;
                 if leads_out(&to) {
-                    let why = "leads out of the data directory, and what it leads to would not be in the backup";
+                    let why = "links outside the data directory, so its target would not be in the backup";
                     return Err(Error::Invalid(format!("{} {why}: move it into the directory", full.display())));
                 }
                 put(Item::Link { path, to }, 0);
@@ -113,7 +116,7 @@ pub(crate) fn write(root: &Path, name: &str, part: &[u8]) -> Result<u64, Error> 
     let mut length = [0; 4];
     rest.read_exact(&mut length).map_err(|error| Error::damaged(name, error))?;
     let list = usize::try_from(u32::from_le_bytes(length)).ok().filter(|length| *length <= rest.len());
-    let (list, mut rest) = rest.split_at(list.ok_or_else(|| Error::damaged(name, "it ends too early"))?);
+    let (list, mut rest) = rest.split_at(list.ok_or_else(|| Error::damaged(name, "it is truncated"))?);
     let items: Vec<Item> = serde_json::from_slice(list).map_err(|error| Error::damaged(name, error))?;
     for item in &items {
         let (Item::Folder { path, .. } | Item::Link { path, .. } | Item::File { path, .. }) = item;
@@ -124,7 +127,7 @@ pub(crate) fn write(root: &Path, name: &str, part: &[u8]) -> Result<u64, Error> 
         if let Item::Link { to, .. } = item
             && leads_out(to)
         {
-            return Err(Error::damaged(name, format!("{} leads to {}", path.display(), to.display())));
+            return Err(Error::damaged(name, format!("{} links to {}", path.display(), to.display())));
         }
         let full = root.join(path);
         if let Some(folder) = full.parent() {
@@ -139,7 +142,7 @@ pub(crate) fn write(root: &Path, name: &str, part: &[u8]) -> Result<u64, Error> 
             Item::Link { to, .. } => std::os::unix::fs::symlink(to, &full).map_err(Error::local("make", &full))?,
             Item::File { mode, size, offset, bytes, .. } => {
                 let some = usize::try_from(*bytes).ok().filter(|bytes| *bytes <= rest.len());
-                let (own, others) = rest.split_at(some.ok_or_else(|| Error::damaged(name, "it ends too early"))?);
+                let (own, others) = rest.split_at(some.ok_or_else(|| Error::damaged(name, "it is truncated"))?);
                 rest = others;
                 put(&full, *mode, *size, *offset, own).map_err(Error::local("write", &full))?;
             }
@@ -210,6 +213,6 @@ mod tests {
             assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 0, "{items:?}");
         }
         std::os::unix::fs::symlink("/elsewhere", dir.path().join("16400")).expect("linked");
-        assert!(plan(dir.path()).expect_err("refused").to_string().contains("16400 leads out of"));
+        assert!(plan(dir.path()).expect_err("refused").to_string().contains("16400 links outside"));
     }
 }

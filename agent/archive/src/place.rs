@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use regent_core::Reason;
 use tokio::task::spawn_blocking;
 
 use crate::catalogue::{Base, Catalogue};
@@ -82,9 +83,12 @@ impl Place {
     pub async fn found(&self, founding: &Founding) -> Result<(), Error> {
         match self.store.find_json::<Founding>(name::FOUNDING).await? {
             Some(known) if known.engine == founding.engine => Ok(()),
-            Some(known) => {
-                Err(Error::Invalid(format!("{} holds backups of {}, not of {}", self.store.url(), known.engine, founding.engine)))
-            }
+            Some(known) => Err(Error::Invalid(Reason::BackupIncompatible.tag(format!(
+                "{} holds backups of {}, not of {}",
+                self.store.url(),
+                known.engine,
+                founding.engine
+            )))),
             None => self.store.put_json(name::FOUNDING, founding).await,
         }
     }
@@ -141,16 +145,18 @@ impl Place {
 fn prepare(target: &Path, bytes: u64) -> Result<(), Error> {
     std::fs::create_dir_all(target).map_err(Error::local("make", target))?;
     if std::fs::read_dir(target).map_err(Error::local("read", target))?.next().is_some() {
-        return Err(Error::Invalid(format!("{} is not empty: name another directory, or move what is in it", target.display())));
+        return Err(Error::Invalid(
+            Reason::DataDirectoryNotEmpty
+                .tag(format!("{} is not empty: choose another directory, or move its contents", target.display())),
+        ));
     }
     let room = rustix::fs::statvfs(target).map_err(|error| Error::local("measure", target)(error.into()))?;
     let free = room.f_bavail.saturating_mul(room.f_frsize);
     if free < bytes {
         let (free, bytes) = (free >> 20, bytes >> 20);
-        return Err(Error::Invalid(format!(
-            "{} has room for {free} MiB, but {bytes} MiB are to be brought there",
-            target.display()
-        )));
+        return Err(Error::Invalid(
+            Reason::NotEnoughSpace.tag(format!("{} has {free} MiB free, but the restore needs {bytes} MiB", target.display())),
+        ));
     }
     Ok(())
 }

@@ -68,13 +68,13 @@ pub fn forget_owner(data: &Path) -> Result<(), Error> {
 ///
 /// This process may not.
 pub fn give(folder: &Path) -> Result<(), Error> {
-    let about = fs::metadata(folder).map_err(Error::local("look at", folder))?;
+    let about = fs::metadata(folder).map_err(Error::local("inspect", folder))?;
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder).map_err(Error::local("read", &folder))? {
             let entry = entry.map_err(Error::local("read", &folder))?;
             let path = entry.path();
-            let meta = entry.metadata().map_err(Error::local("look at", &path))?;
+            let meta = entry.metadata().map_err(Error::local("inspect", &path))?;
             if (meta.uid(), meta.gid()) != (about.uid(), about.gid()) {
                 lchown(&path, Some(about.uid()), Some(about.gid())).map_err(Error::local("change the owner of", &path))?;
             }
@@ -122,7 +122,7 @@ fn fill_up(segment: &Path) -> io::Result<()> {
     file.read_exact_at(&mut size, SEGMENT_SIZE_AT)?;
     let size = u64::from(u32::from_le_bytes(size));
     if !SEGMENT_SIZES.contains(&size) || !size.is_power_of_two() {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "it does not begin as a segment of the WAL does"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "it has no valid WAL segment header"));
     }
     file.set_len(size)
 }

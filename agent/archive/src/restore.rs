@@ -20,11 +20,11 @@ pub fn judge(all: &Position, held: &Position) -> Result<(), String> {
     let (all, held) = (newest(all), newest(held));
     if !held.contains(&all) {
         let missing = held.missing_from(&all).map(|amount| format!(" ({amount} {})", unit(&all))).unwrap_or_default();
-        return Err(format!("the server holds {held}, and the backups have more{missing}: up to {all}"));
+        return Err(format!("the server is at {held}, but the backups have more{missing}: up to {all}"));
     }
     // What a server of PostgreSQL counts as its end may lie a few empty bytes behind that of the last record.
     if !matches!(all, Position::Postgres(_)) && !all.contains(&held) {
-        return Err(format!("the server holds {held}, which is more than was wanted: {all}"));
+        return Err(format!("the server is at {held}, which is past the recovery target: {all}"));
     }
     Ok(())
 }
@@ -56,6 +56,6 @@ mod tests {
         assert_eq!(judged("0-2-9"), Ok(()));
         assert!(judged("0-2-8").is_err_and(|why| why.contains("(1 transactions): up to 0-2-9")));
         assert!(judged("0-1-9").is_err(), "another transaction of that number");
-        assert!(judged("0-2-10").is_err_and(|why| why.contains("more than was wanted")));
+        assert!(judged("0-2-10").is_err_and(|why| why.contains("past the recovery target")));
     }
 }

@@ -32,11 +32,11 @@ impl Schedule {
             let minute = cluster.bytes().fold(7_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(byte))) % NIGHT;
             return Self::read(Some(&format!("{:02}:{:02}", minute / 60, minute % 60)), cluster);
         };
-        let wrong = |why: String| format!("'{text}': {why}: say, for example, \"02:30 Europe/Berlin\" or \"30 2 * * 1-5\"");
+        let wrong = |why: String| format!("'{text}': {why}: use, for example, \"02:30 Europe/Berlin\" or \"30 2 * * 1-5\"");
         let mut words: Vec<&str> = text.split_whitespace().collect();
         let zone =
             match words.last().filter(|word| word.contains('/') && word.starts_with(char::is_alphabetic) || **word == "UTC") {
-                Some(name) => TimeZone::get(name).map_err(|_| wrong(format!("there is no time zone {name} here")))?,
+                Some(name) => TimeZone::get(name).map_err(|_| wrong(format!("unknown time zone {name}")))?,
                 None => TimeZone::UTC,
             };
         if zone != TimeZone::UTC || words.last() == Some(&"UTC") {
@@ -44,14 +44,15 @@ impl Schedule {
         }
         let line = match words.as_slice() {
             [time] => {
-                let (hour, minute) = time.split_once(':').ok_or_else(|| wrong("it is no time of the day".to_owned()))?;
+                let (hour, minute) = time.split_once(':').ok_or_else(|| wrong("invalid time of day".to_owned()))?;
                 format!("{minute} {hour} * * *")
             }
             [minute, hour, day, month, weekday] => {
-                let weekday = weekdays(weekday).ok_or_else(|| wrong("days of the week are 0 to 7, Sunday both".to_owned()))?;
+                let weekday =
+                    weekdays(weekday).ok_or_else(|| wrong("days of the week are 0 to 7, where 0 and 7 are Sunday".to_owned()))?;
                 format!("{minute} {hour} {day} {month} {weekday}")
             }
-            _ => return Err(wrong("a line of cron has five fields".to_owned())),
+            _ => return Err(wrong("a cron expression has five fields".to_owned())),
         };
         let times = jiff_cron::Schedule::from_str(&format!("0 {line}")).map_err(|error| wrong(error.to_string()))?;
         Ok(Self { times, zone })

@@ -3,6 +3,8 @@
 use std::io::{self, Read, Write};
 use std::path::Path;
 
+use regent_core::Reason;
+
 use crate::error::Error;
 
 /// Least work: the log must keep up with a busy primary.
@@ -30,9 +32,13 @@ impl Key {
     pub fn read(path: &Path) -> Result<Self, Error> {
         let text = crate::store::read_secret(path)?;
         let mut key = Self { recipients: Vec::new(), identities: Vec::new() };
-        let wrong = |why: &str| Error::Invalid(format!("{}: {why}: `age-keygen -o FILE` makes a key", path.display()));
+        let wrong = |why: &str| {
+            Error::Invalid(
+                Reason::BackupKeyInvalid.tag(format!("{}: {why}: create a key with `age-keygen -o FILE`", path.display())),
+            )
+        };
         for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
-            key.take(line).ok_or_else(|| wrong("a line of it is no key of age"))?;
+            key.take(line).ok_or_else(|| wrong("one of its lines is not an age key"))?;
         }
         if key.recipients.is_empty() {
             return Err(wrong("there is no key in it"));
@@ -110,12 +116,14 @@ pub(crate) fn opens(start: &[u8], key: Option<&Key>) -> Result<(), String> {
 
 fn unseal(sealed: &[u8], key: Option<&Key>) -> Result<impl Read, String> {
     let Some(key) = key.filter(|key| key.opens()) else {
-        return Err("it is encrypted: give the secret key file with which it can be read (`key_file`)".to_owned());
+        return Err(Reason::BackupKeyInvalid.tag("it is encrypted: specify the secret key file (`key_file`)"));
     };
     let decryptor = age::Decryptor::new_buffered(sealed).map_err(|error| format!("it is damaged ({error})"))?;
     let identities = key.identities.iter().map(|identity| identity.as_ref() as &dyn age::Identity);
     decryptor.decrypt(identities).map_err(|error| match error {
-        age::DecryptError::NoMatchingKeys => "it is encrypted with another key than that of `key_file`".to_owned(),
+        age::DecryptError::NoMatchingKeys => {
+            Reason::BackupKeyInvalid.tag("it is encrypted with another key than the one in `key_file`")
+        }
         error => format!("it is damaged ({error})"),
     })
 }

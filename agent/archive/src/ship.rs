@@ -141,7 +141,10 @@ impl Shipper {
                     Ok(fresh) => Ok((run, fresh)),
                     Err(Failed::Other(error)) => Err(error),
                     Err(Failed::Gone(what)) => {
-                        tracing::warn!(what, "The server has removed log that was not stored: a new backup is needed");
+                        tracing::warn!(
+                            what,
+                            "The server removed WAL or binlog before it was archived: a new base backup is needed"
+                        );
                         let begins = Tail::begin(&data, None, &held).map_err(unreadable)?;
                         (run.tail, run.after) = (begins.tail, begins.after);
                         let fresh = run.tail.read(&held, SIZE).map_err(unreadable)?;
@@ -197,7 +200,7 @@ impl Shipper {
         // A retry writes the same range, because the first upload may have arrived.
         match self.place.store_index(&run.loose[..INDEXED]).await {
             Ok(()) => drop(run.loose.drain(..INDEXED)),
-            Err(error) => tracing::debug!(%error, "The index waits"),
+            Err(error) => tracing::debug!(%error, "Postponed writing the archive index"),
         }
     }
 }
@@ -215,7 +218,7 @@ async fn with_write_times(mut bytes: Vec<u8>, sampler: Option<Sampler>, extents:
 fn unreadable(failed: Failed) -> Error {
     match failed {
         Failed::Other(error) => error,
-        Failed::Gone(what) => Error::Invalid(format!("there is no log to archive: {what} is not there")),
+        Failed::Gone(what) => Error::Invalid(format!("there is no log to archive: {what} is missing")),
     }
 }
 

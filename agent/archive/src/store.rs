@@ -137,7 +137,7 @@ impl Store {
     /// What is wrong, and the remedy.
     pub async fn check(&self) -> Result<(), Error> {
         let first = || async { self.inner.list(Some(&self.root)).next().await.transpose() };
-        self.attempts(Kind::List, "list what is in it", first).await.map(|_| ())
+        self.attempts(Kind::List, "list its contents", first).await.map(|_| ())
     }
 
     /// False where only the public part of the key is at hand, which encrypts backups and cannot read them.
@@ -297,12 +297,12 @@ impl Store {
             match pauses.next().filter(|_| failed.may_pass()) {
                 Some(pause) => sleep(*pause).await,
                 None if waits => {
-                    tracing::warn!(%failed, "The store is waited for");
+                    tracing::warn!(%failed, "Waiting for the backup repository");
                     sleep(LATER).await;
                 }
                 None => return Err(failed),
             }
-            tracing::debug!(%failed, what, "The store is asked again");
+            tracing::debug!(%failed, what, "Retrying a repository request");
         }
     }
 }

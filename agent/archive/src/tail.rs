@@ -81,7 +81,7 @@ impl Tail {
         match (self, held) {
             (Self::Binary(tail), held) => tail.read(held, most),
             (Self::Segments(tail), Position::Postgres(held)) => tail.read(held, most),
-            (Self::Segments(_), _) => Err(Error::Invalid("the position is of another engine".to_owned()).into()),
+            (Self::Segments(_), _) => Err(Error::Invalid("the position is from another engine".to_owned()).into()),
         }
     }
 }

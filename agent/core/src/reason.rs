@@ -94,6 +94,64 @@ reasons! {
         "Correct the rules.";
     ProgramMissing: "A program of the database server is not installed.",
         "Install it, or correct `supervisor.command`.";
+    ConfigInvalid: "The configuration, or a file that it names, is missing or invalid.",
+        "Correct what the message names, and run `regent check`.";
+    AddressInUse: "Another process listens on an address that Regent needs.",
+        "Stop that process, or configure another port.";
+    AgentStateInvalid: "The agent's state file is damaged, has an unknown version, or belongs to another member.",
+        "Check `directory` and the version of Regent.";
+    RepositoryUnreachable: "The backup repository does not answer, or its directory is missing.",
+        "Check the network, the mount and `backup.store`, then retry.";
+    RepositoryRefused: "The backup repository rejects the request, or another cluster writes to the same path.",
+        "Check the bucket, the credentials and their permissions.";
+    RepositoryFull: "The backup repository has no space left.",
+        "Add space, or shorten the retention in `backup.keep`.";
+    BackupKeyInvalid: "The backup encryption key is missing, malformed or wrong.",
+        "Give the secret key in `backup.key_file` or `--key`.";
+    BackupDamaged: "An object in the backup repository is missing or unreadable.",
+        "Restore to an earlier point, and take a new base backup.";
+    BackupIncompatible: "The backup is from another engine or database, or needs other database parameters.",
+        "Match the configuration to the backup, or restore into a new cluster.";
+    NoBaseBackup: "The repository has no usable base backup for this cluster.",
+        "Check the repository and the cluster name, or run `regentctl backup now`.";
+    TargetOutOfRange: "The backups do not cover the recovery target.",
+        "Choose a target within the range that `regentctl backup list` shows.";
+    TargetAmbiguous: "The recovery target matches several backup histories, or a time that occurred twice.",
+        "Select the backup history, or name a transaction with `--before`.";
+    ArchiveGap: "The WAL or binlog needed for the recovery target was never archived or has expired.",
+        "Choose a target before or after the gap.";
+    NotEnoughSpace: "A local volume has too little free space for the operation.",
+        "Free space, or enlarge the volume.";
+    DataDirectoryNotEmpty: "The target directory or volume already holds data.",
+        "Move the data away, or use the option that the message names.";
+    AlreadyBootstrapped: "The operation creates a cluster, but this member or name already belongs to one.",
+        "Check that this is the right member before you remove anything.";
+    SourceNotEligible: "The source server cannot be adopted or migrated in its present state.",
+        "Resolve the findings that the command prints, and repeat it.";
+    VersionMismatch: "The version of the server binaries does not fit the data or the backup.",
+        "Install the version that the message names.";
+    WrongMember: "The command cannot run on this member, for example a witness.",
+        "Run it on the member that the message describes.";
+    StillRunning: "An agent or a server that must be stopped is running.",
+        "Stop it, and repeat the command.";
+    OperationPending: "An earlier restore, upgrade or adoption is unfinished or unconfirmed.",
+        "Finish it, or roll it back with `--undo`.";
+    NoRollbackData: "This member has nothing to confirm or roll back.",
+        "Check whether `--done` or `--undo` has already run.";
+    AgentFailed: "The agent could not start, continue or restart, and no more specific code applies.",
+        "Read the message and the agent log.";
+    SupervisorFailed: "The supervisor could not start or continue.",
+        "Read the supervisor log.";
+    BackupFailed: "`regent backup` or `regent archive` failed, and no more specific code applies.",
+        "Remove the cause that the message names, and retry.";
+    RestoreFailed: "A restore or a snapshot verification failed, and no more specific code applies.",
+        "Remove the cause that the message names, and retry.";
+    MigrationFailed: "`regent adopt` or `regent move-in` failed, and no more specific code applies.",
+        "Remove the cause that the message names, and retry.";
+    UpgradeFailed: "`regent upgrade` failed, and no more specific code applies.",
+        "Remove the cause that the message names, and retry.";
+    SetupFailed: "Creating certificates or preparing a pod failed, and no more specific code applies.",
+        "Check the paths and permissions that the message names.";
 }
 
 impl Reason {

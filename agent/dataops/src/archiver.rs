@@ -28,7 +28,7 @@ use regent_core::backup::Drill;
 use regent_core::message::Role;
 use regent_core::state::Phase;
 use regent_core::view::{ClusterView, MemberView};
-use regent_core::{EngineKind, Epoch};
+use regent_core::{EngineKind, Epoch, Reason};
 use regent_node::config::source::Source;
 use regent_node::config::{Backup, Config};
 use regent_node::logs::LogFormat;
@@ -152,14 +152,14 @@ fn last_change(backup: &Backup) -> Vec<Option<SystemTime>> {
 
 /// One process stores the log of a member. It is let go by its end.
 async fn alone(directory: &Path) -> anyhow::Result<std::fs::File> {
-    const REMEDY: &str = "the agent's user and this one need a folder of both: `exchange` in the settings";
+    const REMEDY: &str = "the agent's user and this user need a shared directory: set `exchange` in the configuration";
     let path = directory.join("archive.lock");
-    std::fs::create_dir_all(directory).with_context(|| format!("cannot make {}: {REMEDY}", directory.display()))?;
+    std::fs::create_dir_all(directory).with_context(|| format!("cannot create {}: {REMEDY}", directory.display()))?;
     let file = std::fs::File::create(&path).with_context(|| format!("cannot write {}: {REMEDY}", path.display()))?;
     let mut told = false;
     while flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
         if !std::mem::replace(&mut told, true) {
-            tracing::warn!(path = %path.display(), "Another `regent archive` of this member runs: waiting for its end");
+            tracing::warn!(path = %path.display(), "Waiting for another `regent archive` of this member to exit");
         }
         tokio::time::sleep(LOCKED).await;
     }
@@ -186,9 +186,17 @@ impl End {
 impl Archive {
     async fn open(source: &Source) -> anyhow::Result<Self> {
         let config = source.load()?;
-        let missing = || format!("`{source}`: there is no section `backup`: `backup: {{ store: \"s3://bucket/path\" }}`");
+        let missing = || {
+            Reason::ConfigInvalid
+                .tag(format!("`{source}`: the `backup` section is missing: add `backup: {{ store: \"s3://bucket/path\" }}`"))
+        };
         let backup = config.backup.clone().with_context(missing)?;
-        let data = config.database.as_ref().context("a witness has no log to store")?.data_dir.clone();
+        let data = config
+            .database
+            .as_ref()
+            .with_context(|| Reason::WrongMember.tag("a witness has no WAL or binlog to archive"))?
+            .data_dir
+            .clone();
         let log = if config.engine == EngineKind::Postgres { data.join("pg_wal") } else { data.clone() };
         let changed = last_change(&backup);
         let store = Store::open(&backup.settings())?;
@@ -210,13 +218,13 @@ impl Archive {
     }
 
     async fn run(mut self, end: &mut End, orphaned: impl Fn() -> bool) -> anyhow::Result<Over> {
-        tracing::info!(store = self.store.url(), "The log is stored while this member is primary");
+        tracing::info!(store = self.store.url(), "Archiving the WAL or binlog whenever this member is primary");
         let mut over = Over::Ended;
         let _restores = restores::Serving::start(&self.source, self.config.exchange());
         while !orphaned() {
             // A backup or a restore that is being made has read its own.
             if !self.maker.is_busy() && last_change(&self.backup) != self.changed {
-                tracing::info!("The store's options have changed: they are read again");
+                tracing::info!("Reloading the changed repository options");
                 over = Over::Changed;
                 break;
             }

@@ -9,6 +9,7 @@ pub(crate) mod start_time;
 use anyhow::Context as _;
 use jiff::Timestamp;
 use regent_archive::{Agent, Founding, Place, Store, founding_id};
+use regent_core::Reason;
 use regent_engine::Donor;
 use regent_node::config::Config;
 use regent_node::config::source::Source;
@@ -38,22 +39,22 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 
 /// Of this member's own server, while it serves or follows.
 async fn backup(args: &Args, config: &Config) -> anyhow::Result<()> {
-    let database = config.database.as_ref().context("a witness has no database to back up")?;
+    let database = config.database.as_ref().with_context(|| Reason::WrongMember.tag("a witness has no database to back up"))?;
     let store = Store::open(&args.store.settings(config)?)?;
     store.check().await?;
     let owner = database.data_dir.join(OWNER);
     let id = std::fs::read_to_string(&owner)
-        .with_context(|| format!("cannot read {}: this member follows or serves no cluster yet", owner.display()))?;
+        .with_context(|| format!("cannot read {}: this member is not a primary or replica yet", owner.display()))?;
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await?;
     let id = founding_id(id.trim(), view.life);
     let founding = Founding { cluster: config.cluster.clone(), id, engine: config.engine, at: Timestamp::now() };
     let place = Place::open(&store, &founding.cluster, &founding.id);
     place.found(&founding).await?;
     let me = view.named(&config.member.name).map(|member| member.id);
-    let me = me.context("this member was not taken into its cluster yet")?;
+    let me = me.context("this member has not joined its cluster yet")?;
     let bytes = free_space::size_of(&database.data_dir, config.engine).ok();
     let donor = Donor { member: me, host: "127.0.0.1".to_owned(), port: database.port, bytes, keeps_log: true, stream: None };
-    let teller = ProgressReport::new("storing the backup");
+    let teller = ProgressReport::new("uploading the backup");
     let made = base::make(config, me, &donor, &place, &|progress| teller.tell(progress)).await;
     report::leave(config.exchange(), &store);
     teller.done(&made?.to_string());

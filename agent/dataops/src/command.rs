@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::bail;
 use regent_archive::StoreSettings;
+use regent_core::Reason;
 use regent_node::config::Config;
 use regent_node::logs;
 use regent_node::logs::LogFormat;
@@ -28,7 +29,10 @@ impl StoreArgs {
                 Ok(StoreSettings { store: url.clone(), options_file: self.options.clone(), key_file: self.key.clone() })
             }
             (None, Some(backup)) => Ok(backup.settings()),
-            (None, None) => bail!("say where the backups are: --store URL, or a section `backup` in the settings file"),
+            (None, None) => bail!(
+                Reason::ConfigInvalid
+                    .tag("no backup repository: pass --store URL, or add a `backup` section to the configuration file")
+            ),
         }
     }
 }

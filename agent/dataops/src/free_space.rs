@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
-use regent_core::EngineKind;
+use regent_core::{EngineKind, Reason};
 use regent_supervisor::used_bytes;
 use tokio::time::sleep;
 
@@ -65,10 +65,20 @@ impl Room {
     /// How much is free, and how much is needed.
     pub(crate) fn see(&self, bytes: u64) -> anyhow::Result<()> {
         let (free, needed) = (measure(&self.folder)?.0, bytes.saturating_add(self.keeps));
-        let beside =
-            if self.keeps > 0 { format!(", {} of them for the member that runs there", self.keeps >> 20) } else { String::new() };
+        let beside = if self.keeps > 0 {
+            format!(", {} of them reserved for the running member", self.keeps >> 20)
+        } else {
+            String::new()
+        };
         let folder = self.folder.display();
-        ensure!(free >= needed, "{folder} has {} MiB free, and {} MiB are needed{beside}", free >> 20, needed >> 20);
+        ensure!(
+            free >= needed,
+            Reason::NotEnoughSpace.tag(format!(
+                "{folder} has {} MiB free, and {} MiB are needed{beside}",
+                free >> 20,
+                needed >> 20
+            ))
+        );
         Ok(())
     }
 
@@ -91,7 +101,10 @@ impl Room {
                 && free < self.keeps / 2
             {
                 let (folder, free) = (self.folder.display(), free >> 20);
-                return anyhow!("{folder} has {free} MiB left, which the member that runs there needs: the copy is given up");
+                return anyhow!(
+                    Reason::NotEnoughSpace
+                        .tag(format!("copy aborted: {folder} has {free} MiB left, which the running member needs"))
+                );
             }
         }
     }
@@ -118,10 +131,10 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let room = Room::of(&dir.path().join("data.base"), &[dir.path()]).expect("measured");
         assert!(room.keeps >= KEEPS[0], "the volume is the same");
-        assert!(room.see(u64::MAX).expect_err("too much").to_string().contains("for the member that runs there"));
+        assert!(room.see(u64::MAX).expect_err("too much").to_string().contains("reserved for the running member"));
         let full = Room { keeps: u64::MAX, ..room };
         let copied = full.guard(std::future::pending::<anyhow::Result<()>>()).await;
-        assert!(copied.expect_err("given up").to_string().contains("given up"));
+        assert!(copied.expect_err("given up").to_string().contains("copy aborted"));
         assert_eq!(Room::of(&dir.path().join("data"), &[]).expect("measured").keeps, 0, "nothing runs");
     }
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use regent_core::EngineKind;
 use regent_core::versions::{self, Version};
+use regent_core::{EngineKind, Reason};
 use regent_node::config::{Config, Supervisor};
 use regent_node::pod::old_binaries;
 use regent_supervisor::OLDER;
@@ -25,13 +25,16 @@ impl Programs {
     /// # Errors
     /// One is missing, or is no newer major version.
     pub(crate) fn find(config: &Config, new: &Path) -> anyhow::Result<Self> {
-        let supervisor = config.supervisor.as_ref().context("a witness has no database: leave it as it is")?;
+        let supervisor = config
+            .supervisor
+            .as_ref()
+            .with_context(|| Reason::WrongMember.tag("a witness has no database: leave it as it is"))?;
         let program = Path::new(supervisor.command.first().context("`supervisor.command` names no program")?);
         let old = program.parent().filter(|folder| folder.is_absolute()).with_context(|| {
-            format!(
-                "write the whole path of {} into `supervisor.command`: the old version's programs lie beside it",
+            Reason::ConfigInvalid.tag(format!(
+                "put the absolute path of {} into `supervisor.command`: it locates the old version's binaries",
                 program.display()
-            )
+            ))
         })?;
         Ok(Self::see(supervisor, old, new)?.0)
     }
@@ -41,26 +44,42 @@ impl Programs {
     /// # Errors
     /// There are none, they do not run here, or the data are not of the older version.
     pub(crate) fn carried(config: &Config) -> anyhow::Result<(Self, [u32; 2])> {
-        ensure!(config.engine == EngineKind::Postgres, "{} takes the data of an older version as they are", config.engine);
+        ensure!(
+            config.engine == EngineKind::Postgres,
+            "{} opens the data of an older version without this command",
+            config.engine
+        );
         let database = config.database.as_ref().context("a witness has no database")?;
         let supervisor = config.supervisor.as_ref().context("a witness has no database")?;
         let old = Path::new(OLDER).join("bin");
         ensure!(
             outside(supervisor, &old).exists(),
-            "this pod has no programs of an older PostgreSQL: name its image by the annotation regent.dev/older-image of the pod template"
+            Reason::ProgramMissing.tag(
+                "this pod has no binaries of an older PostgreSQL: name its image in the annotation regent.dev/older-image of \
+                 the pod template"
+            )
         );
         let (programs, [from, to]) = Self::see(supervisor, &old, &own(supervisor)?)?;
         let data = fs::read_to_string(database.data_dir.join("PG_VERSION")).context("cannot read the version of the data")?;
-        ensure!(data.trim() == from.to_string(), "the data are of PostgreSQL {}, and not of {from}", data.trim());
+        ensure!(
+            data.trim() == from.to_string(),
+            Reason::VersionMismatch.tag(format!("the data directory is from PostgreSQL {}, not {from}", data.trim()))
+        );
         Ok((programs, [from, to]))
     }
 
     fn see(supervisor: &Supervisor, old: &Path, new: &Path) -> anyhow::Result<(Self, [u32; 2])> {
         let (from, to) = (version(supervisor, old)?.0, version(supervisor, new)?.0);
-        ensure!(to > from, "{} has PostgreSQL {to}, and the data are of {from}", new.display());
+        ensure!(
+            to > from,
+            Reason::VersionMismatch.tag(format!("{} has PostgreSQL {to}, and the data directory is from {from}", new.display()))
+        );
         for tool in ["initdb", "pg_upgrade", "pg_controldata"] {
             let path = outside(supervisor, &new.join(tool));
-            ensure!(path.exists(), "{} is missing: install the whole package of the new server", path.display());
+            ensure!(
+                path.exists(),
+                Reason::ProgramMissing.tag(format!("{} is missing: install the whole package of the new server", path.display()))
+            );
         }
         Ok((Self { old: old.to_owned(), new: new.to_owned() }, [from, to]))
     }
@@ -78,7 +97,10 @@ pub(crate) fn see_served(config: &Config, kept: &Path, data: &Path) -> anyhow::R
     }
     ensure!(
         is_carried(config, &version) || self::version(supervisor, &own(supervisor)?)?.0.to_string() == version,
-        "what is kept is of PostgreSQL {version}, whose programs this pod does not have: give it that image, or name the image beside a newer one by the annotation regent.dev/older-image"
+        Reason::VersionMismatch.tag(format!(
+            "the retained data are from PostgreSQL {version}, whose binaries this pod lacks: use that image, or add it to a \
+             newer one with the annotation regent.dev/older-image"
+        ))
     );
     Ok(())
 }
@@ -113,7 +135,7 @@ fn version(supervisor: &Supervisor, folder: &Path) -> anyhow::Result<Version> {
     let verdict = versions::judge(EngineKind::Postgres, &said);
     ensure!(!verdict.refuses(false), "{}: {}", program.display(), verdict.message);
     Version::of(&said)
-        .with_context(|| format!("{} tells no version: {}", program.display(), String::from_utf8_lossy(&output.stderr).trim()))
+        .with_context(|| format!("{} reports no version: {}", program.display(), String::from_utf8_lossy(&output.stderr).trim()))
 }
 
 /// A path of the server's, as this process sees it.

@@ -25,8 +25,8 @@ pub(crate) use online::{forget, keeps, ready_place, see_fit};
 use partial::OnlyArgs;
 use plan::RestorePlan;
 use regent_archive::{Store, Wish};
-use regent_core::MemberId;
 use regent_core::backup::UpgradeStep;
+use regent_core::{MemberId, Reason};
 use regent_engine::Secret;
 use regent_kube::Happening;
 use regent_node::config::Config;
@@ -125,7 +125,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     }
     block_on(async {
         if !pod::founds_anew().await? {
-            println!("Nothing is restored: the cluster was founded before, or this member has data, or joins others.");
+            println!(
+                "Nothing is restored: the cluster is already bootstrapped, or this member has data or joins an existing cluster."
+            );
             return pod::hand_over();
         }
         let restored = restore(args).await.and_then(|()| pod::hand_over());
@@ -158,9 +160,10 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
     if args.beside {
         let theirs = &choice.base.manifest.system_id;
         if let Some(ours) = args.system_id.as_ref().filter(|ours| !theirs.is_empty() && *ours != theirs) {
-            bail!(
-                "the backup is of another database of this name, or of this one in another major version ({theirs}, and it is {ours} now): restore it into a new cluster"
-            );
+            bail!(Reason::BackupIncompatible.tag(format!(
+                "the backup is from another database with this name, or from another major version ({theirs}, now {ours}): \
+                 restore it into a new cluster"
+            )));
         }
         return online::make(&config, me, &mut choice, &made(&config, me)?, args.dry_run).await;
     }
@@ -172,10 +175,10 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
         return Ok(());
     }
     let held = target?.restore(&config, me, &choice, &made(&config, me)?).await?.report();
-    println!("Restored, and checked by its position: the database holds {held}.");
+    println!("Restored and verified: the database is at position {held}.");
     let others = if args.in_place { "after `regent restore --follow` there" } else { "with empty data directories" };
     if !args.founds {
-        println!("Start Regent on this member now, and on the others, {others}: they copy.");
+        println!("Start Regent on this member now, then on the others, {others}: they clone the data.");
     }
     Ok(())
 }
@@ -189,9 +192,8 @@ async fn choose(args: &Args, config: &Config, wish: &Wish) -> anyhow::Result<Res
     let engine = choice.base.manifest.engine;
     ensure!(
         engine == config.engine,
-        "the backups of {cluster} are of {engine}, and `{}` says `engine: {}`",
-        args.source,
-        config.engine
+        Reason::BackupIncompatible
+            .tag(format!("the backups of {cluster} are of {engine}, but `{}` sets `engine: {}`", args.source, config.engine))
     );
     choice.check_settings(config)?;
     println!("{choice}");

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use regent_core::Reason;
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_supervisor::protocol::{Ask, Job};
@@ -37,11 +38,19 @@ const BETWEEN: Duration = Duration::from_secs(2);
 /// # Errors
 /// The folder that the settings name is missing, or cannot be looked at.
 pub(crate) fn place(config: &Config, end: &str) -> anyhow::Result<(PathBuf, Room)> {
-    let data = &config.database.as_ref().context("a witness has no database: do this on another member")?.data_dir;
+    let data = &config
+        .database
+        .as_ref()
+        .with_context(|| Reason::WrongMember.tag("a witness has no database: do this on another member"))?
+        .data_dir;
     let path = match config.backup.as_ref().and_then(|backup| backup.scratch.as_ref()) {
         None => with_suffix(data, end),
         Some(folder) => {
-            ensure!(folder.is_dir(), "backup.scratch: there is no directory {}: make it (or mount it) first", folder.display());
+            ensure!(
+                folder.is_dir(),
+                Reason::ConfigInvalid
+                    .tag(format!("backup.scratch: there is no directory {}: create or mount it first", folder.display()))
+            );
             // Members of one machine may share it, and people's names hold any character.
             folder.join(format!("{}-{}", config.cluster, config.member.name).replace('/', "-") + end)
         }
@@ -54,7 +63,7 @@ pub(crate) fn place(config: &Config, end: &str) -> anyhow::Result<(PathBuf, Room
 pub(crate) async fn clear(server: &TemporaryServer, scratch: &Path) -> anyhow::Result<()> {
     ensure!(
         scratch.extension().is_some_and(|end| end == "base" || end == "only" || end == "drill" || end == "restored"),
-        "{} is no directory of a backup",
+        "{} is not a backup scratch directory",
         scratch.display()
     );
     for job in [Job::RemoveNew, Job::RemoveScratch] {

@@ -24,7 +24,7 @@ pub(crate) enum Gets {
 pub(crate) fn compare(config: &Config, old: &Heritage, gets: Gets) -> Vec<Finding> {
     let Some(supervisor) = config.supervisor.as_ref().filter(|supervisor| !supervisor.command.is_empty()) else {
         return vec![Finding::refuse(
-            "the settings do not say which program the server is",
+            "the configuration does not specify the server binary",
             "add `command` to `supervisor`, for example [mysqld], and `user` where the server has its own",
         )];
     };
@@ -66,11 +66,11 @@ fn judge(engine: EngineKind, program: &str, said: &str, heritage: &Heritage, get
         all.push(Finding::refuse(
             format!("the old server is {}, {program} is {}", old.shown(engine), new.shown(engine)),
             match (gets, engine) {
-                (Gets::Copy, EngineKind::Mariadb) | (Gets::Rows, _) => "install the same series, or a later one",
+                (Gets::Copy, EngineKind::Mariadb) | (Gets::Rows, _) => "install the same major version, or a later one",
                 (Gets::Copy, EngineKind::Postgres) if new > old => {
-                    "install the same version, or say `logical: true` in `move_in`"
+                    "install the same version, or set `logical: true` in `move_in`"
                 }
-                (Gets::Copy, EngineKind::Mysql) => "install the same series, or the next one with long-term support",
+                (Gets::Copy, EngineKind::Mysql) => "install the same major version, or the next one with long-term support",
                 _ => "install the same version; or upgrade the old server first, as its manual says",
             },
         ));
@@ -79,7 +79,7 @@ fn judge(engine: EngineKind, program: &str, said: &str, heritage: &Heritage, get
     } else if !heritage.gives_clones {
         let told = |finding: &Finding| {
             Finding::tell(
-                format!("if it cannot load the plugin clone, this is refused: {}", finding.what),
+                format!("blocks the migration if the server cannot load the clone plugin: {}", finding.what),
                 finding.remedy.clone(),
             )
         };

@@ -17,7 +17,7 @@ use anyhow::{Context as _, bail, ensure};
 use regent_archive::Agent;
 use regent_core::member::Record;
 use regent_core::settings::Durability;
-use regent_core::{EngineKind, MemberId};
+use regent_core::{EngineKind, MemberId, Reason};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_node::state::record::RecordFile;
@@ -65,7 +65,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let config = Config::load(&args.config)?;
     ensure!(
         config.engine == EngineKind::Postgres,
-        "{} takes the data of an older series as they are: upgrade its servers one after the other, the primary last",
+        "{} opens the data of an older major version directly: upgrade its servers one after the other, the primary last",
         config.engine
     );
     crate::command::block_on(async {
@@ -95,7 +95,7 @@ async fn rehearse(config: &Config, me: MemberId, programs: &Programs) -> anyhow:
     };
     let done = done.await;
     work.clear()?;
-    let copied = done.context("the rehearsal has failed, and nothing was changed")?;
+    let copied = done.context("the rehearsal failed, and nothing was changed")?;
     let upgraded = begun.elapsed().saturating_sub(copied);
     println!(
         "The data can be upgraded. That took {:.1} s here, after a copy of {:.1} s; copying a stopped server's files takes less.",
@@ -108,8 +108,10 @@ async fn rehearse(config: &Config, me: MemberId, programs: &Programs) -> anyhow:
 async fn upgrade(config: &Config, me: MemberId, programs: &Programs) -> anyhow::Result<()> {
     ensure!(
         config.is_first(),
-        "{} is none of the first `members`: have one of those be primary, and upgrade there",
-        config.member.name
+        Reason::WrongMember.tag(format!(
+            "{} is not listed in `members`: switch over to a member that is, and upgrade there",
+            config.member.name
+        ))
     );
     see_all_stopped(config).await?;
     let aside = RollbackData::of(config)?;
@@ -118,7 +120,9 @@ async fn upgrade(config: &Config, me: MemberId, programs: &Programs) -> anyhow::
     see_settings(config, me).await?;
     let work = Work::new(config, me, programs)?;
     // Whoever has the supervisor's lock is alone with the data.
-    let alone = TemporaryServer::open(config, me, work.data(), "a").await.context("stop Regent on this member first")?;
+    let alone = TemporaryServer::open(config, me, work.data(), "a")
+        .await
+        .with_context(|| Reason::StillRunning.tag("stop Regent on this member first"))?;
     let begun = Instant::now();
     let done = async {
         work.copy_of_files()?;
@@ -126,7 +130,7 @@ async fn upgrade(config: &Config, me: MemberId, programs: &Programs) -> anyhow::
     };
     if let Err(error) = done.await {
         work.clear()?;
-        return Err(error.context("the data are as they were"));
+        return Err(error.context("the data are unchanged"));
     }
     aside.set()?;
     if let Err(error) = work.put(work.data()) {
@@ -140,12 +144,16 @@ async fn upgrade(config: &Config, me: MemberId, programs: &Programs) -> anyhow::
         begun.elapsed().as_secs_f64(),
         with_suffix(work.data(), ".before").display()
     );
-    println!("1. On all members, in the settings file: supervisor.command: [{}]", programs.new.join("postgres").display());
-    println!("2. On each of the others: regent upgrade --config … --follow {epoch}");
-    println!("3. Start Regent on this member, then on the others: they copy.");
+    println!("1. On all members, in the configuration file: supervisor.command: [{}]", programs.new.join("postgres").display());
     println!(
-        "4. Look at the data. Good: regent upgrade --config … --done on each. Not good: stop all, --undo on each, the old command, start all."
+        "   Under systemd, also run `systemctl edit regent-supervisor` and set Environment=SERVER={}",
+        programs.new.join("postgres").display()
     );
+    println!("2. On each of the others: regent upgrade --config … --follow {epoch}");
+    println!("3. Start Regent on this member, then on the others: they clone the data.");
+    println!("4. Check the data. To confirm: regent upgrade --config … --done on each member.");
+    println!("   To roll back: stop all members, and run regent upgrade --config … --undo on each.");
+    println!("   Put the old binary back in supervisor.command and, under systemd, in Environment=SERVER=. Then start all.");
     println!("5. In each database: ANALYZE");
     Ok(())
 }
@@ -160,10 +168,11 @@ fn own_id(config: &Config) -> anyhow::Result<MemberId> {
 fn last_epoch(record: &Record) -> anyhow::Result<u64> {
     match record.appointed {
         Some((epoch, _)) if epoch == record.newest => Ok(epoch.0),
-        _ => bail!(
-            "another member was primary last (epoch {}), and its data have everything: upgrade there; or start all, and have this one be primary",
+        _ => bail!(Reason::WrongMember.tag(format!(
+            "another member was primary last (epoch {}) and has the latest data: upgrade there, or start all members and switch \
+             over to this one",
             record.newest.0
-        ),
+        ))),
     }
 }
 
@@ -188,7 +197,8 @@ async fn follow(config: &Config, epoch: u64) -> anyhow::Result<()> {
     let record = RecordFile::new(&config.directory, &config.cluster, me.0).read().map_err(anyhow::Error::msg)?;
     ensure!(
         record.newest.0 <= epoch,
-        "somebody was primary after the member that was upgraded (epoch {}, not {epoch}): take that back there by --undo, and upgrade on the one that was primary last",
+        "another member was primary after the upgraded one (epoch {}, not {epoch}): roll that upgrade back with --undo, and \
+         upgrade on the last primary",
         record.newest.0
     );
     crate::restore::follow(config).await

@@ -44,7 +44,7 @@ pub async fn keep(directory: PathBuf) {
     loop {
         let place = directory.clone();
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || make(&place)).await {
-            tracing::debug!(%error, "No room is kept back on the agent's volume");
+            tracing::debug!(%error, "Cannot reserve disk space on the agent's volume");
         }
         sleep(LOOK).await;
     }

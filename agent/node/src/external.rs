@@ -33,7 +33,7 @@ pub struct ExternalPrimary {
 pub fn split_address(address: &str) -> Result<(String, u16), EngineError> {
     let plain = |host: &str| host.trim_start_matches('[').trim_end_matches(']').to_owned();
     let parsed = address.rsplit_once(':').and_then(|(host, port)| Some((plain(host), port.parse().ok()?)));
-    parsed.ok_or_else(|| EngineError::new("find the primary's address", Fault::Refused, format!("'{address}' is no host:port")))
+    parsed.ok_or_else(|| EngineError::new("find the primary's address", Fault::Refused, format!("'{address}' is not host:port")))
 }
 
 // === impl ExternalPrimary ===
@@ -61,7 +61,7 @@ impl ExternalPrimary {
         let unread = |why: &String| {
             tracing::warn!(
                 why,
-                "The server outside is not spoken to: mend this, or take `move_in` out of the settings once the cluster serves"
+                "Cannot connect to the source server: correct this, or remove `move_in` from the configuration after the cutover"
             );
         };
         Self::read(move_in, directory).inspect_err(unread).ok()
@@ -93,8 +93,8 @@ impl ExternalPrimary {
     /// The same for any server of the other site's.
     pub fn reach_at(&self, engine: &dyn DatabaseEngine, address: &str) -> Result<Place, EngineError> {
         let nobody = || {
-            let why = "nobody takes writes at the other site: `regentctl list` there says why";
-            EngineError::new("find the server outside", Fault::Refused, why)
+            let why = "the other site has no writable primary: run `regentctl list` there";
+            EngineError::new("find the source server", Fault::Refused, why)
         };
         let known = if self.site.is_none() { self.place() } else { self.place_at(address) };
         let place = known.ok_or_else(nobody)?;

@@ -20,6 +20,7 @@ use std::time::Duration;
 use anyhow::Context;
 use environment::Environment;
 pub use init::{keep, restart};
+use regent_core::Reason;
 use regent_kube::access::Source;
 use regent_kube::{Access, Pod, Repoint};
 use regent_sys::file::write_private;
@@ -79,9 +80,9 @@ pub async fn start() -> anyhow::Result<(Config, InPod)> {
         other: access(OTHER_TIME)?,
     };
     std::fs::create_dir_all(&environment.state_dir)
-        .map_err(|error| anyhow::anyhow!("cannot make the agent's directory {}: {error}", environment.state_dir.display()))?;
+        .map_err(|error| anyhow::anyhow!("cannot create the agent's directory {}: {error}", environment.state_dir.display()))?;
     if ownership::is_of_its_own() {
-        ownership::close(&environment.state_dir).context("cannot close the agent's directory to others")?;
+        ownership::close(&environment.state_dir).context("cannot restrict access to the agent's directory")?;
     }
     keep_home(&environment.state_dir, &environment.pod.namespace)?;
     let founds = bootstrap::is_founder(&environment, &in_pod.other).await?;
@@ -98,7 +99,9 @@ pub async fn start() -> anyhow::Result<(Config, InPod)> {
         inherited::show(&config);
         exchange::lead_older(&config.directory);
     }
-    config.check().map_err(|message| anyhow::anyhow!("the pod's settings: {message}"))?;
+    config
+        .check()
+        .map_err(|message| anyhow::anyhow!(Reason::ConfigInvalid.tag(format!("the pod's configuration: {message}"))))?;
     authority::keep(&config.tls, (in_pod.pod.namespace.clone(), in_pod.cluster.clone()), Arc::clone(&in_pod.other));
     let cluster = (in_pod.pod.namespace.clone(), in_pod.cluster.clone());
     tokio::spawn(database_ca::publish(config.directory.clone(), cluster, Arc::clone(&in_pod.other)));

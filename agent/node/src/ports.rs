@@ -44,7 +44,7 @@ pub fn keep(numbers: [u16; 2]) {
         if let Entry::Vacant(place) = kept.entry(number) {
             match Port::bind(number) {
                 Ok(port) => _ = place.insert(port),
-                Err(error) => tracing::debug!(number, %error, "A port is not kept for the server"),
+                Err(error) => tracing::debug!(number, %error, "Cannot reserve a port for the server"),
             }
         }
     }

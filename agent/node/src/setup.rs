@@ -54,7 +54,7 @@ pub fn load_tls(config: &Config, id: Option<MemberId>) -> anyhow::Result<Tls> {
         TlsFiles::Development { development } => {
             let members: Vec<(u64, String)> = config.members.iter().map(|member| (member.id, member.name.clone())).collect();
             // Agents that start together on one machine: whoever comes second takes what the first has made.
-            std::fs::create_dir_all(development).with_context(|| format!("cannot make {}", development.display()))?;
+            std::fs::create_dir_all(development).with_context(|| format!("cannot create {}", development.display()))?;
             let folder = std::fs::File::open(development)?;
             folder.lock().with_context(|| format!("cannot lock {}", development.display()))?;
             certs::create(development, &config.cluster, &members)?;

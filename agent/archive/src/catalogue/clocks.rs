@@ -12,6 +12,7 @@
 use std::fmt;
 
 use jiff::{SignedDuration, Timestamp};
+use regent_core::Reason;
 
 use super::{Catalogue, Refusal};
 use crate::layout::Piece;
@@ -51,12 +52,12 @@ impl Catalogue {
         let Some((place, behind, _)) = self.set_back(at).filter(|(_, behind, _)| *behind > FAR) else { return Ok(()) };
         let is_before = |piece: &&Piece| piece.behind_s > 0 && clock(piece) <= at;
         let then = self.line[place..].iter().take_while(is_before).last().unwrap_or(&self.line[place]);
-        let why = format!(
-            "the primary's clock went back by {} s, so {at} came twice, and the log is applied up to the first time only; at the second \
-             one it held {}: say --before the transaction behind that, or --latest",
+        let why = Reason::TargetAmbiguous.tag(format!(
+            "the primary's clock went back by {} s, so {at} occurred twice, and recovery would stop at the first; at the second \
+             the position was {}: pass --before with the next transaction, or --latest",
             behind.as_secs(),
             then.reaches
-        );
+        ));
         Err(Refusal { why, before: None, after: None })
     }
 
@@ -95,8 +96,8 @@ impl fmt::Display for Twice {
         };
         write!(
             f,
-            "the clock of {then} {why}, so this instant came twice: the first one is \
-             taken, and what was written between them is left out; --before a transaction says it exactly"
+            "the clock of {then} {why}, so this time occurred twice: recovery stops at the first, and omits the writes between \
+             the two; for an exact target, pass --before with a transaction"
         )
     }
 }

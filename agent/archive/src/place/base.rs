@@ -80,7 +80,7 @@ impl Place {
             uploaded?;
             // An upload that takes days looks like one that has died.
             if lacks(&self.store.patient(), id, manifest.parts).await? > 0 {
-                return Err(Error::damaged(&id.to_string(), "parts of it were removed while it was stored"));
+                return Err(Error::damaged(&id.to_string(), "parts of it were deleted during the upload"));
             }
             self.store.patient().put_json(&name::manifest(id), &manifest).await
         };
@@ -118,7 +118,7 @@ impl Place {
         };
         stream::iter(0..manifest.parts).map(fetch).buffer_unordered(DOWN).try_collect::<Vec<()>>().await?;
         if done.load(Ordering::Relaxed) != total {
-            return Err(Error::damaged(&base.to_string(), "its parts hold another amount than it had"));
+            return Err(Error::damaged(&base.to_string(), "the size of its parts differs from the manifest"));
         }
         let target = into.to_owned();
         blocking(move || {

@@ -33,7 +33,7 @@ impl Gate {
     /// Does what writes, unless it comes too late. Blocks.
     pub(super) fn pass<T>(&self, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
         let closed = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        if *closed { Err(Error::Invalid("it was given up".to_owned())) } else { work() }
+        if *closed { Err(Error::Invalid("the restore was aborted".to_owned())) } else { work() }
     }
 }
 

@@ -84,7 +84,7 @@ impl Shipper {
                 Ok(tail) => Ok((tail, None)),
                 Err(Failed::Other(error)) => Err(error),
                 Err(Failed::Gone(what)) => {
-                    tracing::warn!(what, "The server has removed log that was not stored: a new backup is needed");
+                    tracing::warn!(what, "The server removed WAL or binlog before it was archived: a new base backup is needed");
                     Tail::begin(&data, None, &held).map(|begins| (begins.tail, begins.after)).map_err(unreadable)
                 }
             }
@@ -124,7 +124,7 @@ impl Shipper {
         let known = blocking(move || known(&data, &among).map_err(unreadable)).await?;
         let common = ends.iter().zip(known).find(|(_, known)| *known).map(|((number, _), _)| (reign, *number));
         if common.is_none() {
-            tracing::warn!(epoch = %reign.epoch, "What was stored then may have been written again: a new backup is needed");
+            tracing::warn!(epoch = %reign.epoch, "Archived positions may have been reused: a new base backup is needed");
         }
         Ok(common)
     }

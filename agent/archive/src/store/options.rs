@@ -13,6 +13,7 @@ use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig};
+use regent_core::Reason;
 
 use super::http::{APPLIED, Connector};
 use crate::error::Error;
@@ -20,7 +21,7 @@ use crate::error::Error;
 /// Certificates that are trusted besides the system's; the only option that is ours.
 const CA_FILE: &str = "ca_file";
 /// What can be a store.
-const KINDS: &str = "say s3://bucket/path, gs://bucket/path, az://container/path, or file:///directory";
+const KINDS: &str = "use s3://bucket/path, gs://bucket/path, az://container/path, or file:///directory";
 
 pub(super) type Options = BTreeMap<String, String>;
 
@@ -32,7 +33,9 @@ pub(crate) fn read_secret(path: &FilePath) -> Result<String, Error> {
     };
     let (text, mode) = read().map_err(Error::local("read", path))?;
     if mode & 0o007 != 0 {
-        return Err(Error::Invalid(format!("everybody on this machine can read {0}: `chmod 600 {0}`", path.display())));
+        return Err(Error::Invalid(
+            Reason::ConfigInvalid.tag(format!("{0} is world-readable: run `chmod 600 {0}`", path.display())),
+        ));
     }
     Ok(text)
 }
@@ -45,9 +48,9 @@ pub(super) fn read(path: &FilePath) -> Result<Options, Error> {
     let text = read_secret(path)?;
     let lines = text.lines().enumerate().map(|(number, line)| (number + 1, line.trim()));
     let options = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).map(|(number, line)| {
-        let (name, value) = line
-            .split_once('=')
-            .ok_or_else(|| Error::Invalid(format!("{}: line {number} is no `name = value`", path.display())))?;
+        let (name, value) = line.split_once('=').ok_or_else(|| {
+            Error::Invalid(Reason::ConfigInvalid.tag(format!("{}: line {number} is not `name = value`", path.display())))
+        })?;
         let value = value.trim();
         let bare = value.strip_prefix('"').and_then(|value| value.strip_suffix('"')).unwrap_or(value);
         Ok((name.trim().to_ascii_lowercase(), bare.to_owned()))
@@ -70,8 +73,8 @@ fn read_folder(path: &FilePath) -> Result<Options, Error> {
         }
     }
     if options.is_empty() {
-        let why = "there are no options in it: is the Secret there, and has it keys like aws_access_key_id?";
-        return Err(Error::Invalid(format!("{}: {why}", path.display())));
+        let why = "it contains no options: check that the Secret exists and has keys such as aws_access_key_id";
+        return Err(Error::Invalid(Reason::ConfigInvalid.tag(format!("{}: {why}", path.display()))));
     }
     Ok(options)
 }
@@ -93,16 +96,19 @@ pub(super) fn ignored(options: &Options) -> impl Iterator<Item = &String> {
 
 /// The store of a URL, and the path in it.
 pub(super) fn build(url: &str, mut options: Options) -> Result<(Arc<dyn ObjectStore>, Path), Error> {
-    let wrong = |why: String| Error::Invalid(format!("backup.store: {why}"));
-    let (scheme, rest) = url.split_once("://").ok_or_else(|| wrong(format!("'{url}' is no URL: {KINDS}")))?;
+    let wrong = |why: String| Error::Invalid(Reason::ConfigInvalid.tag(format!("backup.store: {why}")));
+    let (scheme, rest) = url.split_once("://").ok_or_else(|| wrong(format!("'{url}' is not a URL: {KINDS}")))?;
     if scheme == "file" {
         let directory = super::local_path(url).filter(|path| path.is_absolute());
         let directory = directory.ok_or_else(|| wrong(format!("'{url}' needs an absolute path: file:///directory")))?;
         if let Some(name) = options.keys().next() {
-            return Err(wrong(format!("a directory has no options, but there is '{name}'")));
+            return Err(wrong(format!("a file:// repository takes no options, but '{name}' is set")));
         }
         if !directory.is_dir() {
-            return Err(wrong(format!("there is no directory {0}: make it (or mount it) first", directory.display())));
+            return Err(Error::Invalid(
+                Reason::RepositoryUnreachable
+                    .tag(format!("backup.store: there is no directory {0}: create or mount it first", directory.display())),
+            ));
         }
         let store = LocalFileSystem::new_with_prefix(directory).map_err(|error| wrong(error.to_string()))?;
         return Ok((Arc::new(store.with_fsync(true)), Path::default()));
@@ -132,7 +138,7 @@ pub(super) fn build(url: &str, mut options: Options) -> Result<(Arc<dyn ObjectSt
             let set = each::<AzureConfigKey, _>(options, begun, |builder, key, value| builder.with_config(key, value))?;
             set.with_http_connector(connector).build().map(|store| Arc::new(store) as Arc<dyn ObjectStore>)
         }
-        _ => return Err(wrong(format!("'{scheme}://' is no store that Regent knows: {KINDS}"))),
+        _ => return Err(wrong(format!("'{scheme}://' is not a supported repository type: {KINDS}"))),
     };
     Ok((built.map_err(|error| wrong(format!("{error}: see backup.options_file")))?, path))
 }
@@ -140,7 +146,9 @@ pub(super) fn build(url: &str, mut options: Options) -> Result<(Arc<dyn ObjectSt
 fn each<K: FromStr, B>(options: Options, begun: B, set: impl Fn(B, K, String) -> B) -> Result<B, Error> {
     options.into_iter().try_fold(begun, |builder, (name, value)| match name.parse() {
         Ok(key) => Ok(set(builder, key, value)),
-        Err(_) => Err(Error::Invalid(format!("backup.options_file: this kind of store has no option '{name}'"))),
+        Err(_) => Err(Error::Invalid(
+            Reason::ConfigInvalid.tag(format!("backup.options_file: this repository type has no option '{name}'")),
+        )),
     })
 }
 
@@ -160,11 +168,11 @@ mod tests {
 
     #[test]
     fn a_misspelt_store_or_option_is_named_before_anything_is_asked_of_it() {
-        assert!(refusal("s4://shop/x", &[]).contains("'s4://' is no store"));
-        assert!(refusal("shop/x", &[]).contains("is no URL"));
+        assert!(refusal("s4://shop/x", &[]).contains("'s4://' is not a supported repository type"));
+        assert!(refusal("shop/x", &[]).contains("is not a URL"));
         assert!(refusal("s3:///x", &[]).contains("names no bucket"));
         assert!(refusal("file://backups", &[]).contains("absolute path"));
-        assert!(refusal("file:///no/such/place", &[]).contains("make it"));
+        assert!(refusal("file:///no/such/place", &[]).contains("create or mount it"));
         let keys = [("aws_access_key_id", "a"), ("aws_secret_acess_key", "b")];
         assert!(refusal("s3://shop/x", &keys).contains("'aws_secret_acess_key'"));
     }

@@ -40,20 +40,21 @@ pub(super) fn explain(url: &str, what: &str, error: &object_store::Error) -> Err
         return refused("this user may not write there: change the owner of the directory");
     }
     if has(&["RequestTimeTooSkewed", "RequestExpired"]) {
-        return refused("the clock of this machine is wrong, and the store refuses what it signs: have it synchronise its time");
+        return refused("the repository rejects the request signature because this host's clock is wrong: synchronize the clock");
     }
     if has(&["InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "ExpiredToken", "invalid_grant"]) {
-        return refused("the store does not know the key, or its secret is wrong: correct them in backup.options_file");
+        return refused("the access key is unknown, or its secret is wrong: correct them in backup.options_file");
     }
     if has(&["NoSuchBucket", "ContainerNotFound", "The specified bucket does not exist"]) {
-        return refused("there is no such bucket: make it, or correct backup.store");
+        return refused("there is no such bucket: create it, or correct backup.store");
     }
     if has(&["without LOCATION", "AuthorizationHeaderMalformed", "PermanentRedirect"]) {
         return refused("the bucket is in another region: set aws_region in backup.options_file");
     }
     match error {
         object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. } => refused(&format!(
-            "the key may not do this ({what}): let it list, read, write and delete below that path, or correct it in backup.options_file"
+            "the access key lacks permission ({what}): allow it to list, read, write and delete below that path, or correct it \
+             in backup.options_file"
         )),
         object_store::Error::NotFound { .. } => Error::Missing { store, name: what.to_owned() },
         object_store::Error::InvalidPath { .. } | object_store::Error::UnknownConfigurationKey { .. } => refused(&text),
@@ -98,9 +99,9 @@ mod tests {
     #[test]
     fn each_refusal_names_the_thing_and_the_remedy_and_is_not_tried_again() {
         for (body, remedy) in [
-            ("403 Forbidden: <Code>RequestTimeTooSkewed</Code>", "synchronise its time"),
+            ("403 Forbidden: <Code>RequestTimeTooSkewed</Code>", "synchronize the clock"),
             ("403 Forbidden: <Code>SignatureDoesNotMatch</Code>", "backup.options_file"),
-            ("404 Not Found: <Code>NoSuchBucket</Code>", "make it"),
+            ("404 Not Found: <Code>NoSuchBucket</Code>", "create it"),
             ("400 Bad Request: AuthorizationHeaderMalformed", "aws_region"),
         ] {
             let error = said(body);

@@ -166,7 +166,9 @@ impl Tail {
             }
             if !at_end || fresh.bytes.len() + FULL > most {
                 if passed == 0 && !at_end {
-                    return Err(Error::Invalid(format!("{}: an event at {from} is larger than can be", path.display())).into());
+                    return Err(
+                        Error::Invalid(format!("{}: the event at {from} exceeds the maximum size", path.display())).into()
+                    );
                 }
                 fresh.more = true;
                 break;

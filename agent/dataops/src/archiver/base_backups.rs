@@ -104,10 +104,10 @@ impl BaseBackups {
         let program = std::env::current_exe().unwrap_or_else(|_| "regent".into());
         match Command::new(program).arg("backup").args(&self.settings).spawn() {
             Ok(child) => {
-                tracing::info!(asked, "A backup is made");
+                tracing::info!(asked, "Starting a base backup");
                 self.running = Some((child, Pulse::of(&self.directory), Timestamp::now()));
                 self.pace.begun();
-                status.doing("a backup is made here");
+                status.doing("taking a base backup");
             }
             Err(error) => status.base_ended(Timestamp::now(), Some(format!("cannot start `regent backup`: {error}"))),
         }
@@ -125,7 +125,7 @@ impl BaseBackups {
             Ok(Some(ended)) if ended.success() => None,
             Ok(Some(ended)) => {
                 let why = report::take_failure(&self.directory).unwrap_or_else(|| ended.to_string());
-                Some(format!("the last backup has failed: {why}"))
+                Some(format!("the last backup failed: {why}"))
             }
             Err(error) => Some(error.to_string()),
         };

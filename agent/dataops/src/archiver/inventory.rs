@@ -94,7 +94,7 @@ fn gaps(spans: &[(u64, u64)], begin: u64) -> u32 {
 
 fn untried(base: &Base) -> String {
     let (id, member) = (&base.id, &base.manifest.member);
-    format!("the newest backup ({id}) was stored, and could not be tried out: the log of `regent archive` on {member} says why")
+    format!("the newest backup ({id}) was stored, but could not be verified: see the log of `regent archive` on {member}")
 }
 
 fn spans(catalogue: &Catalogue) -> Vec<(u64, u64)> {
@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(seen.bases.iter().map(|base| base.at_ms).collect::<Vec<_>>(), [500_000, 700_000, 1_000_000]);
         assert!(seen.bases[0].founding == CLUSTER && seen.bases[2].founding.is_empty());
         assert_eq!((seen.own, seen.older), (vec![(1_000_000, 1_000_000)], vec![(500_000, 500_000)]));
-        assert!(seen.untried.contains("could not be tried out") && seen.untried.contains("m2"), "{}", seen.untried);
+        assert!(seen.untried.contains("could not be verified") && seen.untried.contains("m2"), "{}", seen.untried);
     }
 
     #[test]

@@ -67,10 +67,7 @@ impl Begun {
         let path = home.join(BEGUN);
         let known = fs::read(&path).ok().and_then(|text| serde_json::from_slice::<Self>(&text).ok());
         let times = known.filter(|known| known.id == id).map_or(0, |known| known.times);
-        ensure!(
-            times < BEGINS_MAX,
-            "it was begun {times} times, and `regent archive` was killed each time: give that more memory, and ask again"
-        );
+        ensure!(times < BEGINS_MAX, "`regent archive` was killed in each of {times} attempts: give it more memory, and retry");
         let text = serde_json::to_vec(&Self { id, times: times + 1 })?;
         write_shared(&path, &text).with_context(|| format!("cannot write {}", path.display()))
     }
@@ -163,7 +160,7 @@ impl News {
             // It is read as a pipe is.
             pipe::Receiver::from_owned_fd_unchecked(watch)
         };
-        Self(watch().inspect_err(|error| tracing::debug!(%error, "Wishes are looked for now and then")).ok())
+        Self(watch().inspect_err(|error| tracing::debug!(%error, "Falling back to polling for restore requests")).ok())
     }
 
     /// Something was written, or it may have been.

@@ -89,7 +89,7 @@ fn believed(now: Timestamp, begun: Timestamp, passed: Duration) -> Timestamp {
 }
 
 fn not_looked_after(error: &Error) -> String {
-    format!("older backups are not looked after: {error}")
+    format!("cannot apply retention to older backups: {error}")
 }
 
 // === impl Retention ===
@@ -160,7 +160,7 @@ impl Kept {
         tell.send_modify(|news| news.seen = Some((at, Arc::new(seen))));
         for (place, expired) in &expired {
             if let Err(error) = place.expire(expired).await {
-                trouble = format!("old backups stay: {error}");
+                trouble = format!("cannot delete expired backups: {error}");
             }
         }
         let Life { names, bases, .. } = present;

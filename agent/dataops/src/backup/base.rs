@@ -14,8 +14,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use jiff::Timestamp;
 use regent_archive::{BaseId, Manifest, Place, Told, Verified};
-use regent_core::MemberId;
 use regent_core::server_settings::plain_name;
+use regent_core::{MemberId, Reason};
 use regent_engine::{Donor, EngineError, Fault};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
@@ -42,7 +42,8 @@ const SHORT: Duration = Duration::from_secs(60);
 /// # Errors
 /// Which step failed, and why. The donor serves as before; in the store nothing is left.
 pub(crate) async fn make(config: &Config, me: MemberId, donor: &Donor, place: &Place, told: Told<'_>) -> anyhow::Result<BaseId> {
-    let data = &config.database.as_ref().context("a witness has no database to back up")?.data_dir;
+    let data =
+        &config.database.as_ref().with_context(|| Reason::WrongMember.tag("a witness has no database to back up"))?.data_dir;
     let (scratch, room) = scratch::place(config, scratch::BASE)?;
     let config = &modest(config);
     let server = TemporaryServer::open(config, me, &scratch, "b").await.context("cannot start a server for the backup")?;
@@ -111,7 +112,7 @@ async fn bring(
 ) -> anyhow::Result<()> {
     clear(server, scratch).await?;
     let bytes = donor.bytes.unwrap_or_default();
-    room.see(bytes + bytes / 10).context("there is no room for a copy (backup.scratch puts it on another volume)")?;
+    room.see(bytes + bytes / 10).context("not enough disk space for a copy (backup.scratch puts it on another volume)")?;
     copy(server, config, me, donor).await?;
     server.host().ask(Ask::Run(Job::SwapIn), SHORT).await?;
     Ok(())
@@ -126,7 +127,7 @@ async fn check_and_store(
     told: Told<'_>,
 ) -> anyhow::Result<BaseId> {
     let engine = server.engine();
-    let alone = engine.alone().with_context(|| format!("there are no backups of {} yet", engine.kind()))?;
+    let alone = engine.alone().with_context(|| format!("backups of {} are not supported yet", engine.kind()))?;
     server.start().await?;
     alone.detach(SHORT).await?;
     let tables = alone.read_all(LONG).await.context("the copy cannot be read")?;
@@ -157,7 +158,7 @@ async fn check_and_store(
 /// Tries out what was stored. It is good as it is: that this was not possible is said, and the next one is tried again.
 async fn prove(server: &TemporaryServer, place: &Place, base: &BaseId, room: &Room) -> anyhow::Result<()> {
     if let Err(error) = room.guard(Box::pin(try_out(server))).await {
-        tracing::error!(%base, error = format!("{error:#}"), "The backup is stored, and could not be tried out");
+        tracing::error!(%base, error = format!("{error:#}"), "The backup is stored, but could not be verified");
         return Ok(());
     }
     let checked = ["promoted", "written to", "read"].map(str::to_owned).to_vec();
@@ -165,7 +166,7 @@ async fn prove(server: &TemporaryServer, place: &Place, base: &BaseId, room: &Ro
 }
 
 async fn copy(server: &TemporaryServer, config: &Config, me: MemberId, donor: &Donor) -> anyhow::Result<()> {
-    let alone = server.engine().alone().context("no copies")?;
+    let alone = server.engine().alone().context("this engine does not support copies")?;
     if server.engine().donation(Path::new("/")).is_none() {
         return Ok(alone.copy(server.host(), donor).await?);
     }
@@ -189,19 +190,20 @@ struct Gift {
 /// A pipe that two supervisors' jobs see, each in its own run directory.
 fn pipe_between(one: &Path, other: &Path) -> anyhow::Result<()> {
     make_pipe(one)?;
-    std::fs::hard_link(one, other).context("cannot make a pipe")
+    std::fs::hard_link(one, other).context("cannot create a pipe")
 }
 
 /// One that everybody may use who sees it.
 pub(crate) fn make_pipe(path: &Path) -> anyhow::Result<()> {
-    mknodat(CWD, path, FileType::Fifo, Mode::from_raw_mode(0o666), 0).context("cannot make a pipe")?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666)).context("cannot open the pipe to the server's user")
+    mknodat(CWD, path, FileType::Fifo, Mode::from_raw_mode(0o666), 0).context("cannot create a pipe")?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))
+        .context("cannot give the server's user access to the pipe")
 }
 
 /// Tools that a private supervisor runs look for the member's own server in their run directory.
 fn show_sockets(own: &Path, private: &Path) -> anyhow::Result<()> {
     for socket in ["mariadb.sock", "mysql.sock"].into_iter().filter(|socket| own.join(socket).exists()) {
-        symlink(own.join(socket), private.join(socket)).context("cannot show the server's socket")?;
+        symlink(own.join(socket), private.join(socket)).context("cannot expose the server's socket")?;
     }
     Ok(())
 }
@@ -210,28 +212,29 @@ fn show_sockets(own: &Path, private: &Path) -> anyhow::Result<()> {
 
 impl Gift {
     async fn prepare(server: &TemporaryServer, config: &Config, me: MemberId) -> anyhow::Result<Self> {
-        let database = config.database.as_ref().context("a witness has no database to back up")?;
+        let database =
+            config.database.as_ref().with_context(|| Reason::WrongMember.tag("a witness has no database to back up"))?;
         let from = TemporaryServer::open(config, me, &with_suffix(&database.data_dir, ".from"), "d").await?;
         show_sockets(&database.run_dir, from.run_dir())?;
         let (gives, takes) = (from.run_dir().join("copy.fifo"), server.run_dir().join("copy.fifo"));
         pipe_between(&gives, &takes)?;
         let mut settings = config.engine_config(me).map_err(anyhow::Error::msg)?.context("no database server")?;
         from.run_dir().clone_into(&mut settings.run_dir);
-        let job = engine_of(config.engine, settings)?.donation(&gives).context("no donation")?;
+        let job = engine_of(config.engine, settings)?.donation(&gives).context("this engine cannot be the source of a copy")?;
         Ok(Self { from, job, to: takes })
     }
 
     async fn give(&self) -> Result<(), EngineError> {
         match self.from.host().ask(Ask::Run(self.job.clone()), COPY).await? {
             Done::JobDone { code: 0, .. } => Ok(()),
-            other => Err(EngineError::new("give a copy", Fault::Tool, format!("{other:?}"))),
+            other => Err(EngineError::new("send a copy", Fault::Tool, format!("{other:?}"))),
         }
     }
 }
 
 async fn try_out(server: &TemporaryServer) -> anyhow::Result<()> {
     server.start().await?;
-    server.engine().alone().context("no trial")?.try_out(LONG).await?;
+    server.engine().alone().context("this engine does not support backup verification")?.try_out(LONG).await?;
     server.stop().await?;
     Ok(())
 }

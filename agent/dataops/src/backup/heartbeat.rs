@@ -44,7 +44,7 @@ impl Heartbeat {
         *last = Some(Instant::now());
         // Without it the backup has less time.
         if let Err(error) = std::fs::write(&self.file, std::process::id().to_string()) {
-            tracing::debug!(%error, "It cannot be noted that the backup goes on");
+            tracing::debug!(%error, "Cannot write the backup heartbeat");
         }
     }
 

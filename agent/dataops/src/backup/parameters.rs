@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
+use regent_core::Reason;
 use regent_core::server_settings::variable_name;
 use regent_node::config::Config;
 
@@ -49,7 +50,11 @@ pub(crate) fn compare(backup: &Settings, here: &Settings) -> anyhow::Result<Vec<
         (canonical(needed) != canonical(given)).then(|| format!("{name}: {needed:?}"))
     });
     let differing = differing.collect::<Vec<_>>().join(", ");
-    ensure!(differing.is_empty(), "the backup needs these in `database.server_settings` of all members: {differing}");
+    ensure!(
+        differing.is_empty(),
+        Reason::BackupIncompatible
+            .tag(format!("the backup needs these in `database.server_settings` of all members: {differing}"))
+    );
     let advised = backup.iter().filter(|(name, value)| ADVISED.contains(&name.as_str()) && here.get(*name) != Some(value));
     Ok(advised
         .map(|(name, value)| format!("the backup was made with {name}: {value:?}, which `database.server_settings` lacks"))
@@ -77,8 +82,8 @@ mod tests {
     #[test]
     fn a_required_setting_must_be_equal_in_both_directions_and_in_any_spelling() {
         let lower = of(&[("lower_case_table_names", "1")]);
-        assert!(compare(&lower, &of(&[])).is_err_and(|error| error.to_string().ends_with("lower_case_table_names: \"1\"")));
-        assert!(compare(&of(&[]), &lower).is_err_and(|error| error.to_string().ends_with("lower_case_table_names: \"0\"")));
+        assert!(compare(&lower, &of(&[])).is_err_and(|error| error.to_string().contains("lower_case_table_names: \"1\"")));
+        assert!(compare(&of(&[]), &lower).is_err_and(|error| error.to_string().contains("lower_case_table_names: \"0\"")));
         let warnings = compare(&of(&[("sql_mode", "ANSI")]), &of(&[("innodb_page_size", "16K")])).expect("the default size");
         assert!(matches!(&warnings[..], [only] if only.contains("sql_mode")), "{warnings:?}");
     }

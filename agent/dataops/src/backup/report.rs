@@ -16,7 +16,7 @@ const TOLD: usize = 400;
 pub(crate) fn leave(directory: &Path, store: &Store) {
     let left = serde_json::to_vec(&store.requests()).map_err(std::io::Error::from);
     if let Err(error) = left.and_then(|left| write_shared(&directory.join(FILE), &left)) {
-        tracing::debug!(%error, "The requests of this backup are not counted");
+        tracing::debug!(%error, "Cannot record the request counts of this backup");
     }
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn leave_failure(directory: &Path, error: &anyhow::Error) {
     let line = format!("{error:#}").split_whitespace().collect::<Vec<_>>().join(" ");
     let told: String = line.chars().take(TOLD).collect();
     if let Err(error) = write_shared(&directory.join(FAILURE), told.as_bytes()) {
-        tracing::debug!(%error, "Why this backup has failed is in its log alone");
+        tracing::debug!(%error, "Cannot report the backup failure to the archiver");
     }
 }
 

@@ -51,13 +51,14 @@ pub(crate) async fn held_at(config: &Config, position: &Position) -> anyhow::Res
             (Told::Held(member, at), Some((before, since))) if member == before && at > since => return Ok(at.max(known)),
             (Told::Held(member, at), Some((before, _))) if member != before => first = Some((member, at)),
             (Told::Held(member, at), None) => first = Some((member, at)),
-            (Told::Held(..), Some(_)) if began.elapsed() > HOLDS => bail!("the primary's agent says nothing new of its server"),
+            (Told::Held(..), Some(_)) if began.elapsed() > HOLDS => bail!("the primary's agent reports no fresh server status"),
             (Told::Lacks, _) if began.elapsed() > HOLDS => bail!(
-                "the primary does not hold what the copy has ({position}): a failover has left some of it out, and no log goes on from it"
+                "the primary lacks transactions of the copy ({position}): a failover discarded them, so the archive does not \
+                 continue from it"
             ),
             (Told::Silent, _) if began.elapsed() > HOLDS => bail!(
-                "the primary's agent does not tell what its server holds, and only that one's clock says from when on the copy can be had: \
-                 its API (`listen.api`) must be reached from here"
+                "the primary's agent does not report its position, and only its clock can date the backup: its API \
+                 (`listen.api`) must be reachable from here"
             ),
             (Told::Nobody, _) if heard.elapsed() > COMES => return Ok(Timestamp::now().max(known)),
             _ => {}

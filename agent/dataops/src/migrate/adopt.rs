@@ -27,7 +27,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use data_dir::Place;
 use journal::{Journal, Step};
 use old_server::OldServer;
-use regent_core::{EngineKind, MemberId};
+use regent_core::{EngineKind, MemberId, Reason};
 use regent_engine::Finding;
 use regent_node::config::source::Source;
 use regent_node::config::{Config, Database};
@@ -82,29 +82,34 @@ pub fn run(args: &AdoptArgs) -> anyhow::Result<()> {
     }
     let config = args.source.load_alone()?;
     let me = config.written_id().unwrap_or(MemberId(1));
-    let Some(database) = config.database.clone() else { bail!("a witness has no database: adopt on a member that has one") };
+    let Some(database) = config.database.clone() else {
+        bail!(Reason::WrongMember.tag("a witness has no database: adopt on a member that has one"))
+    };
     let begun = Journal::read(&config.directory)?;
     if args.set_aside {
-        ensure!(begun.is_none(), "an adoption has begun here: repeat it without --set-aside, or --undo it");
+        ensure!(
+            begun.is_none(),
+            Reason::OperationPending.tag("an adoption is in progress here: repeat it without --set-aside, or --undo it")
+        );
         return replica::set_aside(args, &config, &database);
     }
     if args.undo {
-        let journal = begun.context("nothing was adopted here: there is nothing to undo")?;
+        let journal = begun.with_context(|| Reason::NoRollbackData.tag("nothing was adopted here: there is nothing to undo"))?;
         return in_runtime(undo::run(args, config, me, journal));
     }
     let journal = match begun {
         Some(journal) if args.dry_run => {
-            bail!(
-                "an adoption of {} has begun here ({}): repeat it without --dry-run, or --undo it",
+            bail!(Reason::OperationPending.tag(format!(
+                "an adoption of {} is in progress here ({}): repeat it without --dry-run, or --undo it",
                 journal.from.display(),
                 journal.step
-            )
+            )))
         }
         Some(journal) if journal.runs_again() && journal.step > Step::Begun => {
-            bail!(
-                "the old server was started again on {}: take this adoption back by --undo, and adopt anew",
+            bail!(Reason::StillRunning.tag(format!(
+                "the old server was restarted on {}: roll back with --undo, and adopt again",
                 journal.from.display()
-            )
+            )))
         }
         // Whatever has come into the data since would be taken unseen.
         Some(journal) if journal.runs_again() && Journal::is_stale(&config.directory) => {
@@ -130,7 +135,7 @@ fn in_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Resul
 /// Asks the old server, and tells what was found out. `None`: that was all.
 fn examine(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Result<Option<Journal>> {
     let from = args.from.clone().unwrap_or_else(|| database.data_dir.clone());
-    let from = from.canonicalize().with_context(|| format!("{}: name the old data directory by --from", from.display()))?;
+    let from = from.canonicalize().with_context(|| format!("{}: specify the old data directory with --from", from.display()))?;
     let place = Place::look(config, database, &from)?;
     let mut findings = place.judge();
     let server = old_server::find(&from);
@@ -153,8 +158,8 @@ fn examine(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Re
     findings.extend(checked.err().map(|error| Finding::refuse(format!("{error:#}"), "")));
     if server.is_none() && place.is_of_engine() {
         findings.push(Finding::refuse(
-            format!("no server runs on {}, and only it can tell what is in the data", from.display()),
-            "start it as ever, and adopt then: the command stops it in order",
+            format!("no server runs on {}, so the data cannot be inspected", from.display()),
+            "start it as usual, then adopt: this command shuts it down cleanly",
         ));
     }
     findings.extend(server.as_ref().and_then(|server| how_to_stop(args, server)));
@@ -165,9 +170,15 @@ fn examine(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Re
     if refused > 0 && args.source.is_pod() {
         // The last line is what the pod's status shows, and its Event.
         let all: Vec<String> = findings.iter().filter(|finding| finding.refuses).map(ToString::to_string).collect();
-        bail!("the database on this volume cannot be adopted; nothing was changed: {}", all.join(". "));
+        bail!(
+            Reason::SourceNotEligible
+                .tag(format!("the database on this volume cannot be adopted; nothing was changed: {}", all.join(". ")))
+        );
     }
-    ensure!(refused == 0, "{refused} of these keep the data from being adopted; nothing was changed");
+    ensure!(
+        refused == 0,
+        Reason::SourceNotEligible.tag(format!("the adoption is blocked by {refused} of these findings; nothing was changed"))
+    );
     if args.dry_run {
         return Ok(None);
     }
@@ -187,8 +198,8 @@ fn how_to_stop(args: &AdoptArgs, server: &OldServer) -> Option<Finding> {
             Some(if args.dry_run { Finding::tell(what, remedy) } else { Finding::refuse(what, remedy) })
         }
         None if !told && !args.dry_run => Some(Finding::refuse(
-            "the old server runs",
-            "let the adoption stop it: --stop, or --stop-unit NAME where it belongs to one",
+            "the old server is running",
+            "let the adoption stop it: --stop, or --stop-unit NAME if systemd manages it",
         )),
         _ => None,
     }
@@ -198,11 +209,15 @@ fn how_to_stop(args: &AdoptArgs, server: &OldServer) -> Option<Finding> {
 async fn go_on(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal: Journal) -> anyhow::Result<()> {
     let (directory, begun) = (config.directory.clone(), Instant::now());
     let again = match args.source.is_pod() {
-        true => "this pod tries again; the annotation regent.dev/existing-data: return leads back".to_owned(),
-        false => format!("repeat `regent adopt {}`, or add --undo to go back", args.source),
+        true => "this pod retries; to roll back, set the annotation regent.dev/existing-data: return".to_owned(),
+        false => format!("repeat `regent adopt {}`, or add --undo to roll back", args.source),
     };
     if journal.step == Step::Adopted {
-        println!("{} is adopted already: start `regent run {}`", journal.to.display(), args.source);
+        println!(
+            "{} is already adopted: start the units regent-supervisor and regent-agent, or `regent run {}`",
+            journal.to.display(),
+            args.source
+        );
         return Ok(());
     }
     if journal.step == Step::Begun {
@@ -227,7 +242,7 @@ async fn go_on(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal: 
         journal.reach(Step::Moved, &directory)?;
     }
     config.take_server_settings().map_err(|message| anyhow!(message))?;
-    println!("making Regent's accounts, on a server that nobody else reaches …");
+    println!("creating Regent's accounts on an isolated server …");
     let members: Vec<MemberId> =
         config.members.iter().filter(|member| !member.witness).map(|member| MemberId(member.id)).chain([me]).collect();
     journal.reach(Step::Claiming, &directory)?;
@@ -237,7 +252,7 @@ async fn go_on(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal: 
         server.close().await?;
         anyhow::Ok(())
     };
-    made.await.with_context(|| format!("the data are unharmed in {}; {again}", journal.to.display()))?;
+    made.await.with_context(|| format!("the data are intact in {}; {again}", journal.to.display()))?;
     journal.reach(Step::Adopted, &directory)?;
     if !args.source.is_pod() {
         report::next_steps(&args.source, &config, &journal, begun.elapsed());
@@ -251,10 +266,13 @@ fn stop_old(journal: &Journal, engine: EngineKind) -> anyhow::Result<()> {
         server.stop(engine, journal.unit.as_deref())?;
     }
     if let Some(server) = old_server::find(&journal.from) {
-        bail!("the old server was started again (process {}): end what starts it", server.pid);
+        bail!(
+            Reason::StillRunning
+                .tag(format!("the old server was restarted (process {}): disable whatever starts it", server.pid))
+        );
     }
     match data_dir::not_clean(&journal.from, engine, &journal.old.log_index) {
-        Some(why) => bail!("{why}: start the old server once more, and let it stop in order"),
+        Some(why) => bail!("{why}: start the old server again, and shut it down cleanly"),
         None => Ok(()),
     }
 }
@@ -286,7 +304,7 @@ fn move_data(from: &Path, to: &Path) -> anyhow::Result<()> {
     let parent = to.parent().context("the data directory has no parent")?;
     if !parent.exists() {
         let owner = fs::metadata(from)?;
-        fs::create_dir_all(parent).with_context(|| format!("cannot make {}", parent.display()))?;
+        fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
         chown(parent, Some(owner.uid()), Some(owner.gid()))?;
     }
     fs::rename(from, to).with_context(|| format!("cannot rename {} to {}", from.display(), to.display()))?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
-use regent_core::{EngineKind, MemberId};
+use regent_core::{EngineKind, MemberId, Reason};
 use regent_engine::{Authority, Examined, Finding};
 use regent_node::config::source::Source;
 use regent_node::external::ExternalPrimary;
@@ -44,17 +44,20 @@ struct Report<'a> {
 /// Runs the command.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     let config = args.source.load()?;
-    let move_in = config.move_in.as_ref().context("the settings have no section `move_in`: name the server outside there")?;
+    let move_in = config.move_in.as_ref().with_context(|| {
+        Reason::ConfigInvalid.tag("the configuration has no `move_in` section: specify the source server there")
+    })?;
     let me = config.written_id().unwrap_or(MemberId(1));
     let members: Vec<MemberId> =
         config.members.iter().filter(|member| !member.witness).map(|member| MemberId(member.id)).collect();
-    let engine = regent_node::setup::make_engine(&config, me)?.context("a witness has no database: ask on another member")?;
+    let engine = regent_node::setup::make_engine(&config, me)?
+        .with_context(|| Reason::WrongMember.tag("a witness has no database: run this on another member"))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // Its sessions to a server that is verified go by one of their own.
     engine.wire().certify(Authority::fleeting()?.issue(&["127.0.0.1".to_owned()], LIVES)?);
     let known = runtime.block_on(ExternalPrimary::find(move_in, &config.directory)).map_err(|message| anyhow!(message))?;
     let place = known.reach(&*engine)?;
-    let cannot = || format!("{} clusters cannot move in so", config.engine);
+    let cannot = || format!("{} does not support this kind of migration", config.engine);
     let (Examined { mut findings, holds, heritage }, gets) = match move_in.logical {
         true => (runtime.block_on(engine.logical(&place, "").with_context(cannot)?.examine())?, Gets::Rows),
         false => (runtime.block_on(engine.outside(&place).with_context(cannot)?.examine(&members))?, Gets::Copy),
@@ -79,9 +82,16 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         report.print();
     }
     let refused = findings.iter().filter(|finding| finding.refuses).count();
-    ensure!(refused == 0, "{refused} of these keep the cluster from moving in; nothing was changed");
+    ensure!(
+        refused == 0,
+        Reason::SourceNotEligible.tag(format!("the migration is blocked by {refused} of these findings; nothing was changed"))
+    );
     if !args.json {
-        println!("\nNothing stands against it. Start all members with empty data directories: regent run {}", args.source);
+        println!(
+            "\nNothing blocks the migration. Start all members with empty data directories: `systemctl enable --now \
+             regent-supervisor regent-agent`, or `regent run {}`",
+            args.source
+        );
     }
     Ok(())
 }
@@ -91,7 +101,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 impl Report<'_> {
     fn print(&self) {
         println!("{} {} at {}: {}", self.engine, self.version, self.from, self.holds);
-        for (title, refuses) in [("Keeps the cluster from moving in:", true), ("Good to know:", false)] {
+        for (title, refuses) in [("Blocks the migration:", true), ("Good to know:", false)] {
             let part: Vec<&Finding> = self.findings.iter().filter(|finding| finding.refuses == refuses).collect();
             if !part.is_empty() {
                 println!("\n{title}");
@@ -99,7 +109,7 @@ impl Report<'_> {
             }
         }
         if !self.settings.is_empty() {
-            println!("\nWhat people have set there, for `database.server_settings` of all members:");
+            println!("\nParameters set on the source, for `database.server_settings` of all members:");
             self.settings.iter().for_each(|(name, value)| println!("  {name}: {}", serde_json::json!(value)));
         }
     }

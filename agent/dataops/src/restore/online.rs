@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use regent_archive::Agent;
-use regent_core::{MemberId, Position};
+use regent_core::{MemberId, Position, Reason};
 use regent_engine::{Secret, parts_data};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
@@ -79,7 +79,7 @@ pub(super) async fn make(
     see_room(&room, choice)?;
     let held = Target::scratch(&ready, room).restore(config, me, choice, made).await?.report();
     sweep(&ready, data);
-    println!("Ready, and checked by its position: it holds {held}.");
+    println!("Ready and verified: the restored copy is at position {held}.");
     Ok(())
 }
 
@@ -93,12 +93,18 @@ pub(crate) fn ready_place(data: &Path) -> PathBuf {
 /// # Errors
 /// What is in the way, and what takes it away.
 pub(crate) fn see_fit(config: &Config) -> anyhow::Result<()> {
-    let database = config.database.as_ref().context("a witness has no database: restore on another member")?;
+    let database = config
+        .database
+        .as_ref()
+        .with_context(|| Reason::WrongMember.tag("a witness has no database: restore on another member"))?;
     let data = &database.data_dir;
     let before = Some(with_suffix(data, BEFORE)).filter(|before| before.exists());
     if let Some(kept) = beside_with(data, KEPT).into_iter().next().or(before) {
         let kept = kept.display();
-        anyhow::bail!("{kept} is kept from an earlier restore: end that by --done, or take it back by --undo");
+        anyhow::bail!(
+            Reason::OperationPending
+                .tag(format!("{kept} is kept from an earlier restore: confirm it with --done, or roll it back with --undo"))
+        );
     }
     if let Some(name) = database.server_settings.keys().find(|name| parts_data(name)) {
         anyhow::bail!(
@@ -116,18 +122,21 @@ pub(super) async fn end(config: &Config, wish: &TargetArgs) -> anyhow::Result<()
     let database = config.database.as_ref().context("a witness has no database")?;
     let data = &database.data_dir;
     let (kept, gone) = (beside_with(data, KEPT), beside_with(data, GONE));
-    ensure!(!kept.is_empty() || (wish.done && !gone.is_empty()), "nothing is kept here of the time before a restore");
+    ensure!(
+        !kept.is_empty() || (wish.done && !gone.is_empty()),
+        Reason::NoRollbackData.tag("this member has no pre-restore data")
+    );
     if !wish.done {
-        ensure!(wish.undo, "say --done or --undo");
+        ensure!(wish.undo, "pass --done or --undo");
         kept.iter().try_for_each(|kept| crate::postgres_binaries::see_served(config, kept, data))?;
-        println!("The data of before take the place of those that there are.");
+        println!("The pre-restore data replace the current data.");
         return Ok(());
     }
     let counts = Agent::new(config.listen.host, config.listen.api)?.cluster().await?.life;
     let here = std::fs::read_to_string(data.join(".regent-life")).ok().and_then(|text| text.trim().parse::<u64>().ok());
     ensure!(
         data.exists() && here.is_none_or(|life| life == counts),
-        "what is kept here are the data that count, and they come back by themselves: ask again then"
+        "the retained data are the cluster's current data, and are put back automatically: retry after that"
     );
     for path in kept {
         // At once: half a database is nothing to go back to.
@@ -138,7 +147,7 @@ pub(super) async fn end(config: &Config, wish: &TargetArgs) -> anyhow::Result<()
     for path in beside_with(data, GONE) {
         tokio::task::spawn_blocking(move || super::rollback::remove(&path)).await??;
     }
-    println!("What was kept of the time before the restore is removed.");
+    println!("Deleted the pre-restore data.");
     Ok(())
 }
 
@@ -151,7 +160,7 @@ pub(crate) async fn forget(config: &Config, me: MemberId) -> anyhow::Result<()> 
     let ready = &ready_place(data);
     if ready.exists() {
         // What is removed in part must not be taken in.
-        let mark = std::fs::File::create(with_suffix(ready, ".unfinished")).context("cannot mark what is removed")?;
+        let mark = std::fs::File::create(with_suffix(ready, ".unfinished")).context("cannot mark the data for deletion")?;
         mark.sync_all()?;
     }
     let server = TemporaryServer::open(config, me, ready, "r").await?;

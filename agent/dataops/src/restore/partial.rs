@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use regent_archive::Agent;
-use regent_core::{EngineKind, Epoch, MemberId};
+use regent_core::{EngineKind, Epoch, MemberId, Reason};
 use regent_engine::partial_restore::{Destination, FIFO, Primary, Report, STAGING, Script, split_names};
 use regent_engine::{Part, Secret};
 use regent_node::config::Config;
@@ -140,7 +140,7 @@ impl Only {
         dry_run: bool,
     ) -> anyhow::Result<Report> {
         let is_free = || {
-            ensure!(!file.exists(), "{} is there already: name another file", file.display());
+            ensure!(!file.exists(), "{} already exists: choose another file", file.display());
             Ok(())
         };
         is_free()?;
@@ -191,7 +191,7 @@ impl Only {
         let is_same = see_primary(config).await.is_ok_and(|now| now == epoch);
         ensure!(
             is_same,
-            "another server became primary meanwhile: {} may lack a part; remove it, and try again there",
+            "the primary changed during the restore, so {} may be incomplete: drop it, and retry on the new primary",
             self.into
         );
         Ok(report)
@@ -213,7 +213,12 @@ impl Only {
         let free = disk_reserve::free(volume).with_context(|| format!("cannot measure {}", volume.display()))?;
         let needed = size.saturating_mul(3);
         let (place, free_mib, needed_mib) = (volume.display(), free >> 20, needed >> 20);
-        ensure!(free >= needed, "{place} has {free_mib} MiB free, and {needed_mib} MiB are needed: take the copy by --into-file");
+        ensure!(
+            free >= needed,
+            Reason::NotEnoughSpace.tag(format!(
+                "{place} has {free_mib} MiB free, and {needed_mib} MiB are needed: export with --into-file instead"
+            ))
+        );
         Ok(())
     }
 }
@@ -221,11 +226,14 @@ impl Only {
 /// Writes happen on the primary alone, and only its own member is let in with all rights.
 async fn see_primary(config: &Config) -> anyhow::Result<Epoch> {
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await;
-    let view = view.context("the cluster does not run here: start it, or take the copy as SQL by --into-file")?;
+    let view = view.context("the cluster is not running here: start it, or export as SQL with --into-file")?;
     let primary = view.members.iter().find(|member| Some(member.id) == view.primary);
     match primary {
         Some(primary) if primary.name == config.member.name => Ok(view.epoch),
-        Some(primary) => bail!("{} is the primary: run this there, or take the copy as SQL by --into-file", primary.name),
-        None => bail!("there is no primary now: wait for one, or take the copy as SQL by --into-file"),
+        Some(primary) => bail!(
+            Reason::WrongMember
+                .tag(format!("{} is the primary: run this there, or export as SQL with --into-file", primary.name))
+        ),
+        None => bail!("there is no primary now: wait for one, or export as SQL with --into-file"),
     }
 }

@@ -6,6 +6,7 @@ use anyhow::{anyhow, bail};
 use regent_archive::catalogue::{Base, Span, Twice};
 use regent_archive::restore::estimate;
 use regent_archive::{Answer, Founding, Place, Plan, Store, Whose, Wish, lives};
+use regent_core::Reason;
 use regent_core::backup::Drill;
 use regent_node::config::Config;
 
@@ -34,12 +35,19 @@ impl RestorePlan {
     pub(super) async fn make(store: &Store, cluster: &str, whose: &Whose, wish: &Wish) -> anyhow::Result<Self> {
         let foundings = store.foundings(cluster).await?;
         if foundings.is_empty() {
-            bail!("{} has no backups of a cluster '{cluster}': --from names another", store.url());
+            bail!(
+                Reason::NoBaseBackup
+                    .tag(format!("{} has no backups of a cluster '{cluster}': select another with --from", store.url()))
+            );
         }
         let (mut meant, others): (Vec<Founding>, Vec<Founding>) =
             foundings.into_iter().partition(|founding| whose.may_be(&founding.id));
         if let (Whose::Founding(id), true) = (whose, meant.is_empty()) {
-            bail!("{} has no backups '{id}' of a cluster '{cluster}'{}", store.url(), named(&others));
+            bail!(Reason::NoBaseBackup.tag(format!(
+                "{} has no backup history '{id}' of a cluster '{cluster}'{}",
+                store.url(),
+                named(&others)
+            )));
         }
         // Mostly the cluster's own data of now answer, and nothing else is read.
         meant.sort_by_key(|founding| !whose.is_first(&founding.id));
@@ -108,11 +116,14 @@ async fn ask(place: &Place, founding: Founding, wish: &Wish) -> anyhow::Result<(
         if missing == 0 {
             let lost = catalogue.out_of_reach().filter(|_| *wish == Wish::Latest);
             warnings.extend(lost.map(|Span { from, to }| {
-                format!("it ends at {from}: the log from then to {to} lies behind a gap, and no backup was made after that")
+                format!(
+                    "recovery ends at {from}: the archive from then to {to} follows a gap, and there is no base backup after \
+                     the gap"
+                )
             }));
             return Ok((answer, warnings));
         }
-        warnings.push(format!("the backup {} lacks {missing} of its {} parts, and is left out", base.id, base.manifest.parts));
+        warnings.push(format!("the backup {} lacks {missing} of its {} parts, and is skipped", base.id, base.manifest.parts));
         catalogue.leave_out(&base.id);
     }
 }
@@ -123,7 +134,7 @@ fn named(others: &[Founding]) -> String {
         return String::new();
     }
     let names = others.iter().rev().take(NAMED).map(|founding| format!("{} (since {})", founding.id, founding.at));
-    format!("; other databases have had this name, and --founding takes one of them: {}", names.collect::<Vec<_>>().join(", "))
+    format!("; other backup histories have this name, select one with --founding: {}", names.collect::<Vec<_>>().join(", "))
 }
 
 impl fmt::Display for RestorePlan {
@@ -137,7 +148,7 @@ impl fmt::Display for RestorePlan {
             Wish::At(at) => format!("what was committed up to {at}"),
             Wish::Before(transaction) => format!("everything before {transaction}"),
         };
-        let verified = if self.base.verified.is_some() { "tried out" } else { "never tried out" };
+        let verified = if self.base.verified.is_some() { "verified" } else { "never verified" };
         writeln!(f, "To be restored: {wish}")?;
         writeln!(f, "  cluster  {} ({} {})", founding.cluster, manifest.engine, manifest.server_version)?;
         writeln!(f, "  history  {}, since {}", founding.id, founding.at)?;

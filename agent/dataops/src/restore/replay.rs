@@ -69,7 +69,7 @@ pub(super) async fn run(
     (interrupted, handover): (Interrupted, &Handover),
 ) -> anyhow::Result<Restored> {
     let reaches = &log.reaches;
-    let Some(alone) = server.engine().alone() else { bail!("there is no restore of {} yet", server.engine().kind()) };
+    let Some(alone) = server.engine().alone() else { bail!("restores of {} are not supported yet", server.engine().kind()) };
     if log.is_coarse {
         eprintln!("Warning: no commit times were recorded around the target. MariaDB's own timestamps decide, in whole seconds.");
     }
@@ -79,7 +79,7 @@ pub(super) async fn run(
     } else {
         to_the_end(server, alone, (base, reaches), made, interrupted).await?
     };
-    judge(reaches, &held).map_err(|missing| anyhow!("the restore has failed: {missing}"))?;
+    judge(reaches, &held).map_err(|missing| anyhow!("the restore failed: {missing}"))?;
     let mut all = reaches.clone();
     if let Position::Postgres(wal) = &mut all {
         wal.timeline = wal.timeline.max(above);
@@ -145,7 +145,7 @@ async fn watch(
                 return Ok(now.position);
             }
             Verdict::StandsStill => {
-                let detail = format!("the server has done nothing for {} min", STANDS_STILL.as_secs() / 60);
+                let detail = format!("the server has made no progress for {} min", STANDS_STILL.as_secs() / 60);
                 return Err(EngineError::new("replay the log", Fault::Timeout, detail));
             }
         }

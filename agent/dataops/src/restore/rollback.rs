@@ -17,7 +17,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use futures_util::future::join_all;
 use homes::Homes;
-use regent_core::MemberId;
+use regent_core::{MemberId, Reason};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_sys::file::with_suffix;
@@ -47,21 +47,23 @@ pub(super) async fn run(config: &Config, me: MemberId, wish: &TargetArgs) -> any
     let aside = RollbackData::paths(config)?;
     if wish.done {
         aside.remove()?;
-        println!("What was kept of the time before is removed.");
+        println!("Deleted the data retained for rollback.");
         return Ok(());
     }
     if wish.undo {
         see_all_stopped(config).await?;
     }
     // Whoever has the supervisor's lock is alone with these directories.
-    let alone = TemporaryServer::open(config, me, &aside.data, "a").await.context("stop Regent on this member first")?;
+    let alone = TemporaryServer::open(config, me, &aside.data, "a")
+        .await
+        .with_context(|| Reason::StillRunning.tag("stop Regent on this member first"))?;
     if wish.undo {
         aside.put_back()?;
-        println!("This member is as it was before. Do the same on the others before any is started.");
+        println!("This member is rolled back. Do the same on the others before you start any.");
     } else {
         RollbackData::of(config)?.set()?;
         println!(
-            "Start Regent on this member: it copies the new database. What it had is kept in {}.",
+            "Start Regent on this member: it clones the new database. Its previous data are kept in {}.",
             aside.kept()[0].display()
         );
     }
@@ -81,7 +83,10 @@ pub(crate) async fn see_stopped(others: impl Iterator<Item = (&str, &str)>) -> a
         answers.then_some(name)
     });
     let running: Vec<&str> = join_all(asked).await.into_iter().flatten().collect();
-    ensure!(running.is_empty(), "Regent still runs on {}: stop it on all members first", running.join(", "));
+    ensure!(
+        running.is_empty(),
+        Reason::StillRunning.tag(format!("Regent still runs on {}: stop it on all members first", running.join(", ")))
+    );
     Ok(())
 }
 
@@ -89,7 +94,10 @@ pub(crate) async fn see_stopped(others: impl Iterator<Item = (&str, &str)>) -> a
 
 impl RollbackData {
     fn paths(config: &Config) -> anyhow::Result<Self> {
-        let database = config.database.as_ref().context("a witness has no database: stop it, and empty its `directory`")?;
+        let database = config
+            .database
+            .as_ref()
+            .with_context(|| Reason::WrongMember.tag("a witness has no database: stop it, and empty its `directory`"))?;
         Ok(Self { data: database.data_dir.clone(), directory: config.directory.clone(), homes: Homes::of(config)? })
     }
 
@@ -102,7 +110,10 @@ impl RollbackData {
         // One that was interrupted goes on.
         let begun = aside.unfinished().exists();
         if let Some(kept) = aside.kept().into_iter().find(|kept| !begun && kept.exists()) {
-            bail!("{} is kept from an earlier restore: end that by --done, or take it back by --undo", kept.display());
+            bail!(Reason::OperationPending.tag(format!(
+                "{} is kept from an earlier restore: confirm it with --done, or roll it back with --undo",
+                kept.display()
+            )));
         }
         Ok(aside)
     }
@@ -138,8 +149,11 @@ impl RollbackData {
     /// What was restored goes, and what was before comes back.
     pub(crate) fn put_back(&self) -> anyhow::Result<()> {
         let kept = self.kept();
-        ensure!(!self.gone().iter().any(|gone| gone.exists()), "--done has begun to remove what was kept: repeat --done");
-        ensure!(kept.iter().any(|kept| kept.exists()), "nothing is kept of the time before a restore");
+        ensure!(
+            !self.gone().iter().any(|gone| gone.exists()),
+            Reason::OperationPending.tag("--done has begun to delete the pre-restore data: repeat --done")
+        );
+        ensure!(kept.iter().any(|kept| kept.exists()), Reason::NoRollbackData.tag("there are no pre-restore data"));
         self.homes.put_back()?;
         for (kept, path) in kept.iter().zip([&self.data, &self.directory]) {
             if kept.exists() {
@@ -148,16 +162,22 @@ impl RollbackData {
             }
         }
         match fs::remove_file(self.unfinished()) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error).context("cannot end the restore"),
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error).context("cannot finish the restore"),
             _ => Ok(()),
         }
     }
 
     fn remove(&self) -> anyhow::Result<()> {
         let (kept, gone) = (self.kept(), self.gone());
-        ensure!(kept.iter().chain(&gone).any(|path| path.exists()), "nothing is kept of the time before a restore");
-        ensure!(self.data.exists(), "{} is missing: take it back by --undo", self.data.display());
-        ensure!(!self.unfinished().exists(), "the restore was interrupted: repeat it, or take it back by --undo");
+        ensure!(kept.iter().chain(&gone).any(|path| path.exists()), Reason::NoRollbackData.tag("there are no pre-restore data"));
+        ensure!(
+            self.data.exists(),
+            Reason::OperationPending.tag(format!("{} is missing: roll back with --undo", self.data.display()))
+        );
+        ensure!(
+            !self.unfinished().exists(),
+            Reason::OperationPending.tag("the restore was interrupted: repeat it, or roll back with --undo")
+        );
         // At once: half a database is nothing to go back to.
         for (kept, gone) in kept.iter().zip(&gone).filter(|(kept, _)| kept.exists()) {
             remove(gone)?;

@@ -20,7 +20,7 @@ use jiff::SignedDuration;
 use regent_archive::catalogue::Base;
 use regent_archive::restore::judge;
 use regent_archive::{BaseId, Manifest, Place, Store, replay as log_files};
-use regent_core::{EngineKind, MemberId, Position};
+use regent_core::{EngineKind, MemberId, Position, Reason};
 use regent_engine::temporary::Handover;
 use regent_engine::{EngineError, Fault, Renewal, Secret, TemporaryOps};
 use regent_kube::Happening;
@@ -118,13 +118,13 @@ async fn try_out(args: &Args) -> anyhow::Result<()> {
     copy.alone.try_out(LONG).await.context("the copy cannot be written to")?;
     let held = copy.held;
     server.close().await?;
-    println!("Good: {tables} tables were read, and the copy was promoted and written to. It held {held}.");
+    println!("Verified: {tables} tables were read, and the copy was promoted and written to. Its position was {held}.");
     Ok(())
 }
 
 async fn found(args: &Args) -> anyhow::Result<()> {
     if !pod::is_first_pod()? {
-        println!("This member copies from the first.");
+        println!("This member clones the data from the first member.");
         return Ok(());
     }
     let config = modest(&args.source.load()?);
@@ -133,30 +133,33 @@ async fn found(args: &Args) -> anyhow::Result<()> {
         // Looked at without a claim: the right volume must be able to found it still.
         ensure!(
             pod::is_member()? || pod::is_founded().await?,
-            "the volume of this pod is no copy of the snapshot {}: delete its claim, and make it from that VolumeSnapshot",
+            "this pod's volume was not created from the snapshot {}: delete its claim, and recreate it from that VolumeSnapshot",
             args.id
         );
-        println!("Nothing is done: the cluster was founded before, or this member has data.");
+        println!("Nothing to do: the cluster is already bootstrapped, or this member has data.");
         return Ok(());
     }
     ensure!(
         !pod::is_member()?,
-        "the agent's folder on this volume is that of the cluster that the snapshot is of, and was not renewed"
+        "the agent's directory on this volume still belongs to the snapshot's source cluster: it was not reset"
     );
     let Some(begun) = Begun::with(data, &config.directory, &args.id)? else {
-        println!("The cluster was founded upon the snapshot before.");
+        println!("The cluster is already bootstrapped from the snapshot.");
         return snapshot_marks::end(data);
     };
     // The record outlives a database of this name and its volumes: the snapshot's data must still be there when it is cleared.
     ensure!(
         pod::claims().await?,
-        "ConfigMap {0}-regent says that a cluster of this name was founded before, and nothing was changed: if all its volumes are gone, delete \
-         Service {0}-primary and its EndpointSlices, then remove the key `founded` there; if it serves, delete this pod's claim and the pod",
-        config.cluster
+        Reason::AlreadyBootstrapped.tag(format!(
+            "ConfigMap {0}-regent shows that a cluster with this name is already bootstrapped, so nothing was changed: if all \
+             its volumes are gone, delete Service {0}-primary and its EndpointSlices, then remove the key `founded` from the \
+             ConfigMap; if it is running, delete this pod's claim and the pod",
+            config.cluster
+        ))
     );
     let server = TemporaryServer::open(&config, me, data, "v").await.context("cannot start a server on the volume")?;
     let held = fill(args, &config, &server, begun, &made(&config, me)?).await?;
-    println!("Founded upon the snapshot: the database holds {held}.");
+    println!("Bootstrapped from the snapshot: the database is at position {held}.");
     server.host().ask(Ask::Run(Job::EndData), SHORT).await?;
     server.close().await?;
     snapshot_marks::end(data)
@@ -196,7 +199,7 @@ async fn fill(
     let cluster = args.from.as_deref().unwrap_or(&begun.mark.cluster);
     let place = Place::open(&store, cluster, args.founding.as_deref().unwrap_or(&begun.mark.founding));
     let plan = place.catalogue().await?.go_on(copy.base(&begun.mark)?, &wish)?;
-    let teller = ProgressReport::new("bringing the log back");
+    let teller = ProgressReport::new("downloading the log");
     let folder = with_suffix(data, ".log");
     remove(&folder)?;
     room::see(data, plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum())?;
@@ -222,7 +225,7 @@ impl<'s> Running<'s> {
     /// Starts it with the present passwords; returns when it has applied all that came with the volume.
     async fn start(server: &'s TemporaryServer, made: &Secret) -> anyhow::Result<Self> {
         let engine = server.engine();
-        let alone = engine.alone().context("there are no private servers of this engine")?;
+        let alone = engine.alone().context("this engine does not support temporary servers")?;
         let mut attempt = 0;
         let held = loop {
             attempt += 1;
@@ -233,7 +236,7 @@ impl<'s> Running<'s> {
                 Ok(held) => break held,
                 // What it said at its end, or while it stood, is in its next start.
                 Err(error) if attempt < STARTS && engine.renew(made).start != given => {
-                    tracing::info!(%error, "The server is started again with what it needs");
+                    tracing::info!(%error, "Restarting the server with the parameters it needs");
                     server.stop().await?;
                 }
                 Err(error) => return Err(error.into()),
@@ -248,7 +251,7 @@ impl<'s> Running<'s> {
         // On one history amounts tell who has more.
         ensure!(
             self.held.amount() >= least.amount(),
-            "the copy holds {}, and its server had {least} on its disk before: the storage has not copied the volume as it was at one instant",
+            "the copy is at {}, but its server had already flushed {least}: the storage did not take an atomic snapshot",
             self.held
         );
         Ok(())
@@ -258,7 +261,7 @@ impl<'s> Running<'s> {
     fn base(&self, mark: &Mark) -> anyhow::Result<Base> {
         let at = clock::instant(mark.at_ms)
             .and_then(|at| at.checked_add(MARKED).ok())
-            .context("the marks of the snapshot name no instant")?;
+            .context("the snapshot markers have no timestamp")?;
         let manifest = Manifest { server_version: mark.version.clone(), ..Manifest::new(self.engine, self.held.clone(), at) };
         Ok(Base { id: BaseId::new(at, 0), manifest, verified: None })
     }
@@ -274,7 +277,8 @@ async fn settle(server: &TemporaryServer, alone: &dyn TemporaryOps, renewal: Ren
         if let Some(recovery) = engine.wal_recovery()
             && recovery.assist(host, None).await.unwrap_or(false)
         {
-            let detail = "it was taken within a transaction of many parts, and nobody can tell it any more who sees what: take another snapshot";
+            let detail = "the snapshot was taken during a transaction with many subtransactions, so row visibility cannot be \
+                          determined: take another snapshot";
             return Err(EngineError::new("start the copy", Fault::Refused, detail));
         }
     };

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use regent_archive::Log;
 use regent_core::versions::Version;
-use regent_core::{EngineKind, MemberId};
+use regent_core::{EngineKind, MemberId, Reason};
 use regent_engine::Secret;
 use regent_engine::temporary::Handover;
 use regent_node::config::Config;
@@ -46,11 +46,16 @@ pub(super) struct Target {
 /// # Errors
 /// The member is none of the first, or belongs to a cluster; the data directory is not empty, or its volume has no room.
 pub(super) async fn examine(config: &Config, choice: &RestorePlan, args: &Args) -> anyhow::Result<Target> {
-    let database = config.database.as_ref().context("a witness has no database: restore on another member")?;
+    let database = config
+        .database
+        .as_ref()
+        .with_context(|| Reason::WrongMember.tag("a witness has no database: restore on another member"))?;
     ensure!(
         config.is_first(),
-        "{} is none of the first `members`: restore on one of those, the others copy from it",
-        config.member.name
+        Reason::WrongMember.tag(format!(
+            "{} is not listed in `members`: restore on a member that is, and the others clone from it",
+            config.member.name
+        ))
     );
     let data = database.data_dir.clone();
     let aside = if args.in_place {
@@ -58,11 +63,18 @@ pub(super) async fn examine(config: &Config, choice: &RestorePlan, args: &Args) 
         Some(RollbackData::of(config)?)
     } else {
         let (directory, data) = (&config.directory, data.display());
-        let remedy = "--in-place sets aside what is there";
-        ensure!(is_unused(directory)?, "this member belongs to a cluster ({} is not empty): {remedy}", directory.display());
+        let remedy = "--in-place sets the existing data aside";
+        ensure!(
+            is_unused(directory)?,
+            Reason::AlreadyBootstrapped
+                .tag(format!("this member belongs to a cluster ({} is not empty): {remedy}", directory.display()))
+        );
         // Left by a restore or a first start that was interrupted: it counts as empty.
         let unfinished = with_suffix(&database.data_dir, ".unfinished").exists();
-        ensure!(is_empty(&database.data_dir)? || unfinished, "{data} is not empty: {remedy}");
+        ensure!(
+            is_empty(&database.data_dir)? || unfinished,
+            Reason::DataDirectoryNotEmpty.tag(format!("{data} is not empty: {remedy}"))
+        );
         None
     };
     see_room(&Room::of(&data, &[])?, choice)?;
@@ -122,7 +134,7 @@ impl Target {
         let closed = server.close().await;
         // Whatever else failed: a member that had a database has it again.
         if let (Err(error), Some(aside)) = (&restored, &self.aside) {
-            aside.put_back().with_context(|| format!("{error:#}; --undo puts back what was there before, which failed now"))?;
+            aside.put_back().with_context(|| format!("{error:#}; the automatic rollback failed too: retry it with --undo"))?;
         }
         let held = restored?;
         settled?;
@@ -157,12 +169,12 @@ impl Target {
     /// Puts the base backup and the log where the server reads them.
     async fn download(&self, choice: &RestorePlan) -> anyhow::Result<(Log, Handover)> {
         let RestorePlan { place, plan, .. } = choice;
-        let teller = ProgressReport::new("bringing the backup back");
+        let teller = ProgressReport::new("downloading the backup");
         let told = |progress| teller.tell(progress);
         let fetched = async { place.fetch_base(&plan.base, &self.data, &told).await.map_err(anyhow::Error::from) };
         let manifest = self.guard(Box::pin(fetched)).await?;
         teller.done(&format!("{} MiB", manifest.bytes >> 20));
-        let teller = ProgressReport::new("bringing the log back");
+        let teller = ProgressReport::new("downloading the log");
         let told = |progress| teller.tell(progress);
         let fetched = async { place.fetch_log(plan, &self.log, &told).await.map_err(anyhow::Error::from) };
         let log = self.guard(Box::pin(fetched)).await?;
@@ -220,7 +232,7 @@ pub(super) async fn check_version(config: &Config, server: &TemporaryServer, the
     };
     let said = match server.host().ask(Ask::Run(job), SHORT).await? {
         Done::JobDone { code: 0, tail } => tail,
-        other => bail!("the server's program does not tell its version: {other:?}"),
+        other => bail!("the server binary reports no version: {other:?}"),
     };
     compare_versions(config, &said, theirs)
 }
@@ -228,7 +240,8 @@ pub(super) async fn check_version(config: &Config, server: &TemporaryServer, the
 /// The same for a dry run, which starts no supervisor.
 pub(super) fn check_program(config: &Config, theirs: &str) -> anyhow::Result<()> {
     let found = config.supervisor.as_ref().and_then(|supervisor| Some((supervisor.root.as_deref(), supervisor.command.first()?)));
-    let (root, program) = found.context("`supervisor.command` is needed, for example [mysqld]")?;
+    let (root, program) =
+        found.with_context(|| Reason::ConfigInvalid.tag("`supervisor.command` is needed, for example [mysqld]"))?;
     let said = crate::server_version::ask_version(root, program).map_err(|why| anyhow::anyhow!("{program} --version: {why}"))?;
     compare_versions(config, &said, theirs)
 }
@@ -241,9 +254,12 @@ fn compare_versions(config: &Config, said: &str, theirs: &str) -> anyhow::Result
     }
     ensure!(
         !ours.outruns(backed_up, engine) && !backed_up.outruns(ours, engine),
-        "the backup is of {engine} {}, and the server here is {}: install that series for the restore, and upgrade afterwards",
-        backed_up.shown(engine),
-        ours.shown(engine)
+        Reason::VersionMismatch.tag(format!(
+            "the backup is from {engine} {}, but the server here is {}: install the backup's major version, restore, then \
+             upgrade",
+            backed_up.shown(engine),
+            ours.shown(engine)
+        ))
     );
     Ok(())
 }

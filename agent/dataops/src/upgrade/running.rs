@@ -11,8 +11,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use regent_archive::Agent;
-use regent_core::MemberId;
 use regent_core::backup::{Rehearsal, UpgradeStep};
+use regent_core::{MemberId, Reason};
 use regent_node::config::Config;
 use regent_node::state::backup_status::{REHEARSAL, rehearsal};
 use regent_node::{clock, disk_reserve};
@@ -49,12 +49,13 @@ pub(crate) async fn running(config: &Config, step: UpgradeStep, dry_run: bool) -
     see_room(work.data())?;
     let known = rehearsal(config.exchange()).filter(|known| (known.from, known.to) == (from, to));
     if step == UpgradeStep::Begin {
-        let known =
-            known.with_context(|| format!("PostgreSQL {to} was not rehearsed here: `regentctl upgrade --rehearse` first"))?;
-        ensure!(known.error.is_empty(), "the rehearsal has failed: {}", known.error);
-        println!("PostgreSQL {from} becomes {to}: about {} s without writes, by the rehearsal.", known.seconds);
+        let known = known.with_context(|| {
+            format!("the upgrade to PostgreSQL {to} was not rehearsed here: run `regentctl upgrade --rehearse` first")
+        })?;
+        ensure!(known.error.is_empty(), "the rehearsal failed: {}", known.error);
+        println!("Upgrade from PostgreSQL {from} to {to}: about {} s without writes, based on the rehearsal.", known.seconds);
     } else {
-        println!("PostgreSQL {from} becomes {to} on a copy; the cluster serves on.");
+        println!("Upgrade from PostgreSQL {from} to {to} on a copy; the cluster stays available.");
     }
     if dry_run {
         println!("Nothing was changed: this was a dry run.");
@@ -68,7 +69,8 @@ pub(crate) async fn running(config: &Config, step: UpgradeStep, dry_run: bool) -
     let error: String =
         rehearsed.as_ref().err().map(|error| format!("{error:#}").chars().take(REASON_MAX).collect()).unwrap_or_default();
     let told = Rehearsal { from, to, seconds: *rehearsed.as_ref().unwrap_or(&0), at_ms: clock::wall_ms(), error };
-    write_shared(&config.exchange().join(REHEARSAL), &serde_json::to_vec(&told)?).context("how it went is not written down")?;
+    write_shared(&config.exchange().join(REHEARSAL), &serde_json::to_vec(&told)?)
+        .context("cannot record the rehearsal result")?;
     let seconds = rehearsed?;
     println!("The data can be upgraded: about {seconds} s without writes.");
     Ok(())
@@ -78,7 +80,7 @@ pub(crate) async fn running(config: &Config, step: UpgradeStep, dry_run: bool) -
 async fn own_id(config: &Config) -> anyhow::Result<MemberId> {
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await?;
     let me = view.named(&config.member.name).map(|member| member.id);
-    me.context("this member was not taken into its cluster yet")
+    me.context("this member has not joined its cluster yet")
 }
 
 /// Removes what an upgrade has left that was given up.
@@ -95,7 +97,14 @@ pub(crate) async fn forget(config: &Config, me: MemberId) -> anyhow::Result<()> 
 fn see_room(data: &Path) -> anyhow::Result<()> {
     let free = disk_reserve::free(data).with_context(|| format!("cannot measure the volume of {}", data.display()))?;
     let needed = regent_supervisor::used_bytes(data)? + SPARE;
-    ensure!(free >= needed, "the volume has {} MiB free, and a copy of the data needs {} MiB", free >> 20, needed >> 20);
+    ensure!(
+        free >= needed,
+        Reason::NotEnoughSpace.tag(format!(
+            "the volume has {} MiB free, and a copy of the data needs {} MiB",
+            free >> 20,
+            needed >> 20
+        ))
+    );
     Ok(())
 }
 
@@ -115,11 +124,11 @@ async fn end(work: &Work<'_>) -> anyhow::Result<()> {
     // Its agent says by an empty one that the server has ended, killed or not. That counts once: what is done again finds none.
     let lock = data.join("postmaster.pid");
     let has_ended = std::fs::metadata(&lock).is_ok_and(|lock| lock.len() == 0);
-    ensure!(has_ended, "the server runs, or an upgrade before this one was interrupted: ask again");
+    ensure!(has_ended, "the server is running, or an earlier upgrade was interrupted: retry");
     std::fs::remove_file(&lock).with_context(|| format!("cannot remove {}", lock.display()))?;
     // Each start writes there first: whoever copies beside a server has half a state and half another.
     let last_start = || std::fs::metadata(data.join("global/pg_control")).and_then(|control| control.modified());
-    let stopped = last_start().context("cannot look at the data")?;
+    let stopped = last_start().context("cannot inspect the data")?;
     work.settle().await?;
     let done = async {
         work.finish_files()?;
@@ -136,7 +145,7 @@ async fn end(work: &Work<'_>) -> anyhow::Result<()> {
     work.put(&restore::ready_place(data))?;
     File::open(data.parent().unwrap_or_else(|| Path::new("/")))?.sync_all()?;
     if let Err(error) = work.clear() {
-        println!("Something stays beside the data until the next upgrade: {error:#}");
+        println!("Temporary files remain next to the data until the next upgrade: {error:#}");
     }
     println!("Upgraded in {:.1} s.", took.as_secs_f64());
     Ok(())

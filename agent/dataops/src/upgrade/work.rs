@@ -72,7 +72,7 @@ impl<'a> Work<'a> {
     pub(super) fn see_free(&self) -> anyhow::Result<()> {
         let is_ours = with_suffix(&self.data, OURS).exists();
         for path in places(&self.data) {
-            ensure!(is_ours || !path.exists(), "{} is there, and is no upgrade's: move it away", path.display());
+            ensure!(is_ours || !path.exists(), "{} exists, and was not created by an upgrade: move it away", path.display());
         }
         Ok(())
     }
@@ -100,7 +100,7 @@ impl<'a> Work<'a> {
         self.see_spaces()?;
         let port = self.config.database.as_ref().context("no database")?.port;
         let server = TemporaryServer::open(&self.config, self.me, &self.old, "o").await?;
-        let alone = server.engine().alone().context("no copies")?;
+        let alone = server.engine().alone().context("this engine does not support copies")?;
         let donor = Donor { member: self.me, host: "127.0.0.1".to_owned(), port, bytes: None, keeps_log: true, stream: None };
         println!("copying the data …");
         alone.copy(server.host(), &donor).await?;
@@ -136,7 +136,7 @@ impl<'a> Work<'a> {
             if took < SOON || took > before / 2 {
                 ensure!(
                     took < PATIENCE,
-                    "so much is written meanwhile that nobody could write for {} s more than rehearsed: ask again when it is less",
+                    "at the current write rate, writes would be blocked {} s longer than rehearsed: retry under a lighter load",
                     took.as_secs()
                 );
                 return Ok(());
@@ -153,7 +153,7 @@ impl<'a> Work<'a> {
         let is_whole = fs::read_to_string(&begun).is_ok_and(|text| text == regent_node::boot::number().to_string());
         // What is done with the copy afterwards makes it another one.
         let _gone = fs::remove_file(&begun);
-        ensure!(is_whole, "what was copied before is not whole any more, and nobody waits for all of it: ask again");
+        ensure!(is_whole, "the earlier copy is no longer complete, and a full copy would take too long now: retry");
         println!("copying what has changed …");
         self.copy_written(None).map(drop)
     }
@@ -210,7 +210,7 @@ impl<'a> Work<'a> {
         if read_all {
             println!("reading all tables …");
             let begun = Instant::now();
-            server.engine().alone().context("no reader")?.read_all(LONG).await?;
+            server.engine().alone().context("this engine cannot verify tables")?.read_all(LONG).await?;
             reading = begun.elapsed();
         }
         server.stop().await?;
@@ -238,9 +238,9 @@ impl<'a> Work<'a> {
             }
         }
         if all.is_empty() {
-            "the new version does not take the data".to_owned()
+            "the new version rejects the data".to_owned()
         } else {
-            format!("the new version does not take these:\n{all}")
+            format!("the new version rejects these:\n{all}")
         }
     }
 

@@ -59,13 +59,13 @@ impl Backup {
     /// Refuses what cannot work; the store itself is not asked.
     pub(super) fn check(&self, cluster: &str) -> Result<(), String> {
         if !(1..=3600).contains(&self.interval_s) {
-            return Err(format!("backup.interval_s: {} is no time from 1 to 3600 s", self.interval_s));
+            return Err(format!("backup.interval_s: must be from 1 to 3600 s, not {}", self.interval_s));
         }
         if self.keep.days == 0 {
-            return Err("backup.keep.days: at least 1".to_owned());
+            return Err("backup.keep.days: must be at least 1".to_owned());
         }
         if let Some(folder) = self.scratch.as_ref().filter(|folder| !folder.is_absolute() || folder.parent().is_none()) {
-            return Err(format!("backup.scratch: {} is no absolute path of a folder", folder.display()));
+            return Err(format!("backup.scratch: {} is not an absolute path of a directory", folder.display()));
         }
         Schedule::read(self.at.as_deref(), cluster).map_err(|error| format!("backup.at: {error}"))?;
         Schedule::read(self.drill_at.as_deref().filter(|at| *at != "off"), cluster)

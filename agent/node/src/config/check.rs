@@ -17,10 +17,13 @@ impl Config {
             return Err(format!("settings: {}", regent_core::settings::NO_BRAKE));
         }
         if !(0.0..=50.0).contains(&self.verify_percent) {
-            return Err(format!("verify_percent: {} is no share from 0 (off) to 50", self.verify_percent));
+            return Err(format!("verify_percent: must be from 0 (off) to 50, not {}", self.verify_percent));
         }
         if self.tell_client_addresses && self.engine != EngineKind::Mariadb {
-            return Err(format!("tell_client_addresses: {} takes no client's address from a router: remove it", self.engine));
+            return Err(format!(
+                "tell_client_addresses: {} does not support the PROXY protocol: remove the setting",
+                self.engine
+            ));
         }
         let (mut ids, mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         for member in &self.members {
@@ -28,14 +31,14 @@ impl Config {
                 return Err("members: ids begin at 1".to_owned());
             }
             if !ids.insert(member.id) {
-                return Err(format!("members: id {} is there twice; every member needs its own", member.id));
+                return Err(format!("members: id {} is listed twice; every member needs its own", member.id));
             }
             if !names.insert(member.name.as_str()) {
-                return Err(format!("members: name {} is there twice", member.name));
+                return Err(format!("members: name {} is listed twice", member.name));
             }
             for address in [&member.peer, &member.api, &member.database] {
                 if !address.is_empty() && !addresses.insert(address.as_str()) {
-                    return Err(format!("members: address {address} is there twice"));
+                    return Err(format!("members: address {address} is listed twice"));
                 }
             }
             if member.database.is_empty() && !member.witness {
@@ -46,7 +49,7 @@ impl Config {
         self.backup.as_ref().map_or(Ok(()), |backup| backup.check(&self.cluster))?;
         self.move_in.as_ref().map_or(Ok(()), |move_in| move_in.check(self.engine, &self.members))?;
         if !self.witness && (self.database.is_none() || self.supervisor.is_none()) {
-            return Err("a member that is no witness needs `database` and `supervisor`".to_owned());
+            return Err("a member that is not a witness needs `database` and `supervisor`".to_owned());
         }
         Ok(())
     }
@@ -55,10 +58,10 @@ impl Config {
     fn check_own(&self, ids: &BTreeSet<u64>) -> Result<(), String> {
         let Me { id, name, peer, api, database } = &self.member;
         if name.is_empty() {
-            return Err("member: give it a name".to_owned());
+            return Err("member: `name` is required".to_owned());
         }
         if self.join.iter().any(|address| !has_port(address)) {
-            return Err("join: each entry is host:port, where an agent of the cluster listens for agents".to_owned());
+            return Err("join: each entry is host:port, the peer address of an agent in the cluster".to_owned());
         }
         if let Some(me) = self.own_entry() {
             if me.name != *name {
@@ -73,7 +76,7 @@ impl Config {
             return Err(format!("member: id {id} is not among the members"));
         }
         if self.join.is_empty() {
-            return Err("give `members` with this member among them, or `join` with addresses of a cluster's agents".to_owned());
+            return Err("list this member in `members`, or the addresses of a cluster's agents in `join`".to_owned());
         }
         if *id == Some(0) {
             return Err("member: ids begin at 1; leave it out, and the leader assigns one".to_owned());

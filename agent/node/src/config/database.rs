@@ -172,7 +172,7 @@ impl Database {
         let rules = one("client_rules", &self.client_rules, &self.client_rules_file)?;
         let maps = one("client_maps", &self.client_maps, &self.client_maps_file)?;
         if rules.is_none() && maps.is_some() {
-            return Err("database.client_maps: only lines of client_rules use them: give these too".to_owned());
+            return Err("database.client_maps: requires client_rules that use the maps".to_owned());
         }
         Ok(rules.map(|rules| RulesSource { rules, maps }))
     }
@@ -224,7 +224,7 @@ impl Config {
         };
         let initdb = InitdbArgs::read(&database.initdb_args);
         if let Some(option) = initdb.refused.first() {
-            return Err(format!("database.initdb_args: {option} is not yours to say: only locale and encoding are"));
+            return Err(format!("database.initdb_args: {option} is not allowed: only locale and encoding options are"));
         }
         Ok(Some(EngineConfig {
             member: id,

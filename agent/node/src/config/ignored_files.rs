@@ -49,7 +49,7 @@ pub fn settings(config: &Config) -> Option<String> {
             (!names.is_empty()).then(|| format!("{} ({})", file.display(), names.join(", ")))
         })
         .collect();
-    let remedy = "what should count belongs into `database.server_settings`";
+    let remedy = "put the parameters you need into `database.server_settings`";
     (!found.is_empty()).then(|| format!("The server does not read {}: {remedy}", found.join(", ")))
 }
 

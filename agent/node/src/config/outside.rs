@@ -59,7 +59,7 @@ impl MoveIn {
         let address = self.from.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
         // Of another site, whoever serves there.
         let address = address.or_else(|| self.site.is_some().then_some(("", 0)));
-        let (host, port) = address.ok_or_else(|| format!("move_in.from: '{}' is no host:port", self.from))?;
+        let (host, port) = address.ok_or_else(|| format!("move_in.from: '{}' is not host:port", self.from))?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let (login, password) = (self.login.clone(), read_given(&self.password_file)?);
         let (is_site, closed_by_hand) = (self.site.is_some(), self.closed_by_hand);
@@ -75,37 +75,37 @@ impl MoveIn {
 
     pub(super) fn check(&self, engine: EngineKind, members: &[PeerConfig]) -> Result<(), String> {
         if self.logical && (self.site.is_some() || engine != EngineKind::Postgres) {
-            return Err("move_in.logical: it is for one server of PostgreSQL, which `from` names: take it out".to_owned());
+            return Err("move_in.logical: requires a single PostgreSQL source in `from`: remove it".to_owned());
         }
         if self.closed_by_hand && (self.site.is_some() || engine == EngineKind::Postgres) {
             let why = if self.site.is_some() {
-                "another site is closed by its agents"
+                "another site is fenced by its own agents"
             } else {
-                "only Regent can tell that nobody writes to a server of PostgreSQL that runs"
+                "only Regent can verify that a running PostgreSQL server accepts no writes"
             };
-            return Err(format!("move_in.closed_by_hand: {why}: take it out"));
+            return Err(format!("move_in.closed_by_hand: {why}: remove it"));
         }
         if let Some(site) = &self.site {
             let is_near = |api: &String| api.starts_with("127.") || api.starts_with("[::1]:") || api.starts_with("localhost:");
             return match site.api.iter().find(|api| !has_port(api)) {
-                _ if !self.from.is_empty() => {
-                    Err("move_in: `from` names one server, `site` a cluster: say one of them".to_owned())
+                _ if !self.from.is_empty() => Err("move_in: set either `from` (one server) or `site` (a cluster)".to_owned()),
+                None if site.api.is_empty() => {
+                    Err("move_in.site.api: list the API address (host:port) of each member of that site".to_owned())
                 }
-                None if site.api.is_empty() => Err("move_in.site.api: name the API of each member there, host:port".to_owned()),
-                Some(wrong) => Err(format!("move_in.site.api: '{wrong}' is no host:port")),
+                Some(wrong) => Err(format!("move_in.site.api: '{wrong}' is not host:port")),
                 None if site.ca_file.is_none() && !site.api.iter().all(is_near) => {
-                    Err("move_in.site.ca_file: name the CA of the agents there, or the token would be sent in clear text"
+                    Err("move_in.site.ca_file: specify the CA of that site's agents, or the token would be sent in clear text"
                         .to_owned())
                 }
                 None => Ok(()),
             };
         }
         if !has_port(&self.from) {
-            return Err(format!("move_in.from: '{}' is no host:port", self.from));
+            return Err(format!("move_in.from: '{}' is not host:port", self.from));
         }
         if let Some(member) = members.iter().find(|member| member.database == self.from) {
             return Err(format!(
-                "move_in.from: {} is the server of {}: name the server that is to be moved, or take `move_in` out once the cluster serves",
+                "move_in.from: {} is the server of {}: specify the source server, or remove `move_in` after the cutover",
                 self.from, member.name
             ));
         }
@@ -121,8 +121,9 @@ impl MoveIn {
     pub fn advice(&self) -> Option<&'static str> {
         // Any but a tunnel's end on this machine was refused.
         self.site.as_ref().filter(|site| site.ca_file.is_none()).map(|_| {
-            "move_in.site.ca_file is missing, so the token goes there by plain HTTP: a site in pods refuses it, unless the tunnel ends in the pod \
-             itself. Name the CA of the agents there; in pods it is ca.crt of ConfigMap NAME-regent"
+            "move_in.site.ca_file is missing, so the token is sent over plain HTTP: a site on Kubernetes refuses it, unless the \
+             tunnel ends in the pod itself. Specify the CA of that site's agents; on Kubernetes it is ca.crt in ConfigMap \
+             NAME-regent"
         })
     }
 }

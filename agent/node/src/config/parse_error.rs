@@ -13,7 +13,7 @@ pub(crate) fn words(text: &str, line: Option<usize>, error: &str) -> String {
     });
     if let Some((line, found)) = lookalike {
         let code = u32::from(found);
-        return format!("line {line} has a character that only looks like a space (U+{code:04X}): type it anew");
+        return format!("line {line} has a character that only looks like a space (U+{code:04X}): retype it");
     }
     let tab = text.lines().position(|line| line.trim_start_matches(' ').starts_with('\t') && !line.trim().is_empty());
     if let Some(index) = tab.filter(|index| near(index + 1)) {
@@ -22,7 +22,7 @@ pub(crate) fn words(text: &str, line: Option<usize>, error: &str) -> String {
     if error.contains("null")
         && let Some((line, key)) = line.and_then(|line| Some((line, key_without_value(text.lines().nth(line - 1)?)?)))
     {
-        return format!("line {line}: `{key}` has no value: write one, or take the line out");
+        return format!("line {line}: `{key}` has no value: set one, or remove the line");
     }
     error.to_owned()
 }

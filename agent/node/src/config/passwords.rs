@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use regent_core::Reason;
 use regent_engine::Secret;
 
 /// The first line of a secret file of Regent's own; further ones are former passwords.
@@ -23,16 +24,18 @@ pub fn read_given(path: &Path) -> Result<Secret, String> {
 pub(super) fn read_password(path: &Path) -> Result<String, String> {
     let text = std::fs::read_to_string(path).map_err(|error| {
         let file = path.display();
-        format!(
-            "cannot read the password file {file}: {error}: correct its path in the settings, or let the agent's user read it"
-        )
+        Reason::ConfigInvalid.tag(format!(
+            "cannot read the password file {file}: {error}: correct its path in the configuration, or let the agent's user read \
+             it"
+        ))
     })?;
     if text
         .lines()
         .next()
         .is_none_or(|line| line.trim_matches(|letter: char| letter.is_whitespace() || letter == '\u{feff}').is_empty())
     {
-        return Err(format!("the password file {} is empty: write the password into its first line", path.display()));
+        return Err(Reason::ConfigInvalid
+            .tag(format!("the password file {} is empty: write the password into its first line", path.display())));
     }
     Ok(text)
 }

@@ -59,7 +59,7 @@ fn a_file_that_cannot_be_read_is_told_by_key_or_line_and_not_in_the_parsers_word
 #[test]
 fn clients_addresses_are_told_to_servers_that_take_them() {
     let told = format!("{GOOD}tell_client_addresses: true\n");
-    assert!(message(&told).contains("tell_client_addresses: mysql takes no client's address"));
+    assert!(message(&told).contains("tell_client_addresses: mysql does not support the PROXY protocol"));
     assert!(load(&told.replace("engine: mysql", "engine: mariadb")).is_ok_and(|config| config.tell_client_addresses));
 }
 
@@ -72,7 +72,7 @@ fn a_password_file_of_windows_holds_the_password_alone() {
 
 #[test]
 fn a_duplicate_member_id_is_named() {
-    assert!(message(&GOOD.replace("id: 2", "id: 1")).contains("id 1 is there twice"));
+    assert!(message(&GOOD.replace("id: 2", "id: 1")).contains("id 1 is listed twice"));
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn a_newcomer_needs_its_own_addresses_and_no_id() {
     assert_eq!(config.own_info().database_address, "127.0.0.4:3");
     assert!(message(&newcomer(r#"member: { name: m4, api: "h:2", database: "h:3" }"#)).contains("peer: host:port"));
     assert!(message(&newcomer(own).replace("db:7001", "db")).contains("join: each entry is host:port"));
-    assert!(message(&newcomer(own).replace("join: [\"db:7001\"]\n", "")).contains("or `join`"));
+    assert!(message(&newcomer(own).replace("join: [\"db:7001\"]\n", "")).contains("in `join`"));
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn backups_that_cannot_be_made_are_refused_with_an_example() {
     assert!(message(&with("at: \"2 o'clock\"")).contains("backup.at"));
     assert!(message(&with("interval_s: 0")).contains("from 1 to 3600"));
     assert!(message(&with("keep: { day: 3 }")).contains("day"));
-    assert!(message(&with("scratch: copies")).contains("no absolute path"));
+    assert!(message(&with("scratch: copies")).contains("not an absolute path"));
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn rules_for_clients_stand_in_one_place() {
 fn a_server_that_is_to_be_moved_is_no_members() {
     let with = |from: &str| format!("{GOOD}move_in: {{ from: \"{from}\", login: root, password_file: /p }}\n");
     assert!(load(&with("old:3306")).expect("good").move_in.is_some());
-    assert!(message(&with("old")).contains("is no host:port"));
+    assert!(message(&with("old")).contains("is not host:port"));
     assert!(message(&with("127.0.0.1:14")).contains("is the server of m2"));
 }
 
@@ -133,9 +133,9 @@ fn another_site_is_named_by_the_api_of_its_members() {
     assert!(load(&good).expect("good").move_in.is_some());
     assert!(message(&good.replace(", ca_file: /c", "")).contains("clear text"));
     assert!(load(&good.replace("engine: mysql", "engine: mariadb")).expect("good").move_in.is_some());
-    assert!(message(&site("a1")).contains("'a1' is no host:port"));
-    assert!(message(&site("")).contains("name the API"));
-    assert!(message(&with("from: \"old:3306\", site: { api: [\"a1:8008\"], token_file: /t }")).contains("say one of them"));
+    assert!(message(&site("a1")).contains("'a1' is not host:port"));
+    assert!(message(&site("")).contains("list the API"));
+    assert!(message(&with("from: \"old:3306\", site: { api: [\"a1:8008\"], token_file: /t }")).contains("set either"));
     let advice = |text: &str| load(text).expect("good").move_in.expect("a site").advice();
     let tunnel = site("\"127.0.0.1:8008\"");
     assert_eq!(advice(&tunnel), None);

@@ -114,7 +114,7 @@ impl Site {
             let mut roots = RootCertStore::empty();
             let certificates: Result<Vec<_>, _> = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
             for certificate in certificates.with_context(|| format!("read {}", file.display()))? {
-                roots.add(certificate).with_context(|| format!("believe {}", file.display()))?;
+                roots.add(certificate).with_context(|| format!("trust {}", file.display()))?;
             }
             let provider = Arc::new(rustls::crypto::ring::default_provider());
             // Its members are reached under whatever name.
@@ -162,7 +162,7 @@ impl Site {
                 Err(error) => failures.push(format!("{error:#}")),
             }
         }
-        let (led, view, offset) = best.ok_or_else(|| anyhow!("nobody answers at the other site: {}", failures.join("; ")))?;
+        let (led, view, offset) = best.ok_or_else(|| anyhow!("no agent of the other site answers: {}", failures.join("; ")))?;
         let mut seen = self.write();
         (seen.view, seen.led, seen.clock_offset_ms) = (Some(view.clone()), led, offset);
         seen.hear(clock::now());
@@ -184,7 +184,7 @@ impl Site {
         // To change costs a moment: what one look has seen may have passed by the next.
         let lasts = std::mem::replace(&mut seen.next, chosen.clone()) == chosen;
         if chosen.is_some() && chosen != seen.now.source && (lasts || seen.now.source.is_none()) {
-            tracing::info!(source = chosen, "Members receive from this server of the other site");
+            tracing::info!(source = chosen, "Replicating from this server of the other site");
             seen.now.source = chosen;
         }
     }
@@ -279,18 +279,18 @@ impl Site {
     /// It may have stopped all the same: [`Site::take_back`].
     pub async fn hand_over(&self, heir: &str, permit: &dyn Permit) -> anyhow::Result<HandedOver> {
         let before = self.look().await?;
-        ensure!(permit.holds().await, "another agent decides by now");
+        ensure!(permit.holds().await, "this agent is no longer the coordinator");
         let patience = if before.engine == Some(EngineKind::Postgres) { STOPS } else { CHANGES };
         let until = Instant::now() + patience;
         let begun = self.change("/hand-over", &json!({ "to": heir })).await?;
         // A member that lags behind may tell of a change before this one.
-        let ends: Epoch = serde_json::from_value(begun["epoch"].clone()).context("the epoch that ends there")?;
+        let ends: Epoch = serde_json::from_value(begun["epoch"].clone()).context("the other site's last epoch")?;
         loop {
             let view = self.look().await?;
             match standby::final_position(&view, heir, ends) {
                 Some(to) => return Ok(to.clone()),
                 _ if view.epoch == ends && view.remembers_more(&before) && view.switchover.is_none() => {
-                    bail!("the other site goes on: {}", view.history.last().map_or("", |entry| &entry.why))
+                    bail!("the other site remains active: {}", view.history.last().map_or("", |entry| &entry.why))
                 }
                 _ => ensure!(Instant::now() < until, "the other site has not stopped in time: {}", view.status),
             }
@@ -311,7 +311,7 @@ impl Site {
     /// It may still stand still.
     pub async fn take_back(&self, heir: &str, permit: &dyn Permit) -> anyhow::Result<()> {
         let Some(epoch) = standby::stopped_for(&self.look().await?, heir) else { return Ok(()) };
-        ensure!(permit.holds().await, "another agent decides by now");
+        ensure!(permit.holds().await, "this agent is no longer the coordinator");
         self.change("/take-back", &json!({ "epoch": epoch })).await.map(drop)
     }
 
@@ -325,7 +325,7 @@ impl Site {
                 Err(_) => failures.push(format!("{api}: no answer")),
             }
         }
-        bail!("the other site does not take {path}: {}", failures.join("; "))
+        bail!("the other site rejects {path}: {}", failures.join("; "))
     }
 
     async fn get<T: DeserializeOwned>(&self, api: &str, path: &str) -> anyhow::Result<T> {

@@ -34,7 +34,7 @@ async fn publish(ca: PathBuf, namespace: String, cluster: String, access: Arc<Ac
                     }
                     told = Some(certificates);
                 }
-                Err(error) => tracing::debug!(%error, "The controller is not told of the CA yet"),
+                Err(error) => tracing::debug!(%error, "Cannot publish the CA to the controller yet"),
             }
         }
         sleep(LOOK).await;

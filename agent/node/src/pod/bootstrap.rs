@@ -53,8 +53,8 @@ pub(super) async fn is_founder(environment: &Environment, access: &Access) -> an
         };
         if attempts % TELL_EVERY == 0 {
             let remedy = match error {
-                ApiError::NotFound => "the controller makes it; is regent-controller running?",
-                ApiError::Denied(_) => "the pod's service account needs the Role that the controller makes",
+                ApiError::NotFound => "the controller creates it; is regent-controller running?",
+                ApiError::Denied(_) => "the pod's service account needs the Role that the controller creates",
                 _ => "the first start of a cluster needs the API server",
             };
             tracing::warn!(%error, remedy, "Cannot claim the bootstrap record in ConfigMap {cluster}-regent");
@@ -80,7 +80,7 @@ pub(super) fn keep_claimed(environment: &Environment, access: &Arc<Access>) -> a
                     tracing::warn!("Restored the missing bootstrap record in ConfigMap {cluster}-regent");
                     return;
                 }
-                Err(error) => tracing::debug!(%error, "The founding record is not known"),
+                Err(error) => tracing::debug!(%error, "Cannot read the bootstrap record"),
             }
             sleep(AGAIN_LATER).await;
         }

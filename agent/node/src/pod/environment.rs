@@ -77,7 +77,12 @@ pub(super) struct Environment {
 
 /// The environment cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("`regent agent --kubernetes` cannot run in this environment: {}; the injection webhook sets all of it: label the pod regent.dev/inject=enabled, and do not start the agent by hand", .0.join("; "))]
+#[error(
+    "`regent agent --kubernetes` cannot run in this environment: {}; the injection webhook sets all of it: label the pod \
+     regent.dev/inject=enabled, and do not start the agent by hand [{}]",
+    .0.join("; "),
+    regent_core::Reason::ConfigInvalid.code()
+)]
 pub(super) struct EnvironmentError(Vec<String>);
 
 // === impl Environment ===
@@ -135,9 +140,7 @@ impl Environment {
         let Some(folder) = &self.move_in else { return Ok(None) };
         let read = |name: &str| {
             let text = std::fs::read_to_string(folder.join(name)).map(|text| text.trim().to_owned());
-            text.with_context(|| {
-                format!("the Secret that regent.dev/move-in-secret names is not there, or lacks the key `{name}`")
-            })
+            text.with_context(|| format!("the Secret named in regent.dev/move-in-secret is missing, or lacks the key `{name}`"))
         };
         let known = || {
             let (from, login) = (read("from")?, read("login")?);
@@ -223,7 +226,7 @@ mod tests {
             ("REGENT_VERIFY_PERCENT", "two", "invalid float"),
             ("REGENT_REPOINT", "label", "endpointSlice"),
             ("REGENT_SETTINGS", "{\"lease\": 3}", "lease"),
-            ("POD_IP", "db-2", "no IP address"),
+            ("POD_IP", "db-2", "not an IP address"),
             ("POD_NAME", "db-abcde", "StatefulSet"),
         ] {
             let message = message(&[(name, value)]);

@@ -4,6 +4,8 @@ use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use regent_core::Reason;
+
 /// What lies at the top of the data directory of PostgreSQL, and of MySQL and MariaDB.
 const MARKS: [&str; 2] = ["PG_VERSION", "ibdata1"];
 /// Folders below the volume's own: `18/docker` is the deepest of the known images.
@@ -19,13 +21,13 @@ pub fn refuse(volume: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     let Some(mark) = find(volume, DEPTH) else { return Ok(()) };
-    anyhow::bail!(
-        "this volume holds a database that Regent did not make ({}). To begin with it, set the annotation \
+    anyhow::bail!(Reason::DataDirectoryNotEmpty.tag(format!(
+        "this volume holds a database that Regent did not create ({}). To adopt it, set the annotation \
          regent.dev/existing-data: adopt on the pod template and delete this pod. To keep it as it is, remove the label \
-         regent.dev/inject from the pod template and delete this pod: its server comes back. To begin with an empty database \
-         beside it, dump it, set the annotation regent.dev/existing-data: leave on the pod template and delete this pod",
+         regent.dev/inject from the pod template and delete this pod: its server starts again. To start with an empty database \
+         next to it, dump it, set the annotation regent.dev/existing-data: leave on the pod template and delete this pod",
         mark.strip_prefix(volume).unwrap_or(&mark).display()
-    )
+    )))
 }
 
 /// The data directory on `volume` that Regent did not make.

@@ -46,8 +46,8 @@ pub fn restart() -> anyhow::Result<()> {
     let mut numbers = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     // With a process namespace of the whole pod it is not number 1.
     let first = numbers.find(|number| std::fs::read(format!("/proc/{number}/cmdline")).is_ok_and(|line| is_keeper(&line)));
-    let first = first.and_then(Pid::from_raw).context("no agent runs here: say it in the container regent-agent of a pod")?;
-    kill_process(first, Signal::TERM).context("end the agent")
+    let first = first.and_then(Pid::from_raw).context("no agent runs here: run this in the regent-agent container of a pod")?;
+    kill_process(first, Signal::TERM).context("stop the agent")
 }
 
 fn is_keeper(command_line: &[u8]) -> bool {
@@ -59,7 +59,7 @@ fn is_keeper(command_line: &[u8]) -> bool {
 /// The exit code of the last agent.
 async fn run(start: impl Fn() -> std::io::Result<Child>, steady: Duration) -> anyhow::Result<u8> {
     // Before the first start: no end may be missed.
-    let mut ended = signal(SignalKind::child()).context("hear of the agent's end")?;
+    let mut ended = signal(SignalKind::child()).context("watch for the agent's exit")?;
     let mut terminate = signal(SignalKind::terminate()).context("listen to SIGTERM")?;
     let (mut told, mut early) = (false, 0);
     loop {

@@ -37,7 +37,7 @@ pub fn install(target: &Path) -> anyhow::Result<PathBuf> {
 /// # Errors
 /// It belongs to another user's agent, or does not become this one's.
 pub fn make_folder(path: &Path, handover: Handover) -> anyhow::Result<()> {
-    let cannot = |error: io::Error| eprintln!("regent: cannot make {}: {error}; it is left to the kubelet", path.display());
+    let cannot = |error: io::Error| eprintln!("regent: cannot create {}: {error}; it is left to the kubelet", path.display());
     match fs::create_dir(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
             cannot(error);
@@ -53,8 +53,8 @@ pub fn make_folder(path: &Path, handover: Handover) -> anyhow::Result<()> {
     if is_closed || ownership::is_in_part(path) {
         anyhow::ensure!(
             handover.share,
-            "the agent here had a user of its own, and its folder {} is closed to this one: set the annotation regent.dev/agent-user on the \
-             pod template, to own as it was, or to database, which gives the folder back",
+            "the agent ran as its own user, so this user cannot access its directory {}: set the annotation \
+             regent.dev/agent-user on the pod template to own, as before, or to database, which transfers the directory back",
             path.display()
         );
         return Ok(());
@@ -63,7 +63,7 @@ pub fn make_folder(path: &Path, handover: Handover) -> anyhow::Result<()> {
         cannot(error);
     }
     if handover.share {
-        ownership::share(path).with_context(|| format!("cannot open {} to the agent", path.display()))?;
+        ownership::share(path).with_context(|| format!("cannot give the agent access to {}", path.display()))?;
     }
     Ok(())
 }

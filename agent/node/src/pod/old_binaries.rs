@@ -47,12 +47,12 @@ const LEFT_OUT: [&str; 2] = ["bitcode", "llvmjit"];
 pub fn carry(program: &Path, target: &Path) -> anyhow::Result<u32> {
     let config = folder_of(program)?.join("pg_config");
     let output = Command::new(&config).args(["--version", "--bindir", "--pkglibdir", "--sharedir"]).output();
-    let output = output.with_context(|| format!("cannot run {}, which says where the server's files are", config.display()))?;
+    let output = output.with_context(|| format!("cannot run {} to locate the server's files", config.display()))?;
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     let [version, bin, lib, share] = said.lines().collect::<Vec<_>>()[..] else {
-        bail!("{} tells no folders: {}", config.display(), String::from_utf8_lossy(&output.stderr).trim());
+        bail!("{} reports no directories: {}", config.display(), String::from_utf8_lossy(&output.stderr).trim());
     };
-    let version = Version::of(version).with_context(|| format!("{} tells no version: {version}", config.display()))?.0;
+    let version = Version::of(version).with_context(|| format!("{} reports no version: {version}", config.display()))?.0;
     clear(target)?;
     for folder in [bin, lib, share].map(Path::new) {
         copy(folder, &below(target, folder)).with_context(|| format!("cannot copy {}", folder.display()))?;
@@ -89,7 +89,7 @@ fn clear(target: &Path) -> anyhow::Result<()> {
     for entry in fs::read_dir(target).with_context(|| format!("cannot read {}", target.display()))? {
         others.push(entry?.path());
     }
-    ensure!(others.is_empty() || mark.exists(), "{} holds something else: name an empty directory", target.display());
+    ensure!(others.is_empty() || mark.exists(), "{} holds other files: specify an empty directory", target.display());
     fs::write(&mark, "").with_context(|| format!("cannot write {}", mark.display()))?;
     for path in others.iter().filter(|path| **path != mark) {
         let gone = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
@@ -134,11 +134,11 @@ fn libraries(folders: &[&Path], to: &Path) -> anyhow::Result<()> {
             if !path.is_file() || !is_module || begins(&name, &LEFT_OUT) {
                 continue;
             }
-            let said = Command::new("ldd").arg(&path).output().context("cannot run ldd, which says what programs need")?;
+            let said = Command::new("ldd").arg(&path).output().context("cannot run ldd to list the shared libraries")?;
             all.extend(needed(&String::from_utf8_lossy(&said.stdout)));
         }
     }
-    ensure!(!all.is_empty(), "ldd names no library of the server's");
+    ensure!(!all.is_empty(), "ldd lists no library for the server");
     fs::create_dir_all(to)?;
     for library in all {
         let copy = to.join(library.file_name().unwrap_or_default());

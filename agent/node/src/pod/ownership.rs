@@ -43,7 +43,7 @@ const REFUSALS: [Errno; 7] =
     [Errno::INVAL, Errno::NOSYS, Errno::OPNOTSUPP, Errno::PERM, Errno::ACCESS, Errno::NOSPC, Errno::DQUOT];
 
 /// For people.
-const OPEN: &str = "this volume leaves the agent's folder to the database's user";
+const OPEN: &str = "on this volume the database's user keeps access to the agent's directory";
 
 /// Whether the agent of this pod has a user of its own.
 pub(crate) fn is_of_its_own() -> bool {
@@ -82,8 +82,12 @@ pub fn share(path: &Path) -> io::Result<()> {
 /// # Errors
 /// Its owner has not opened all of it, or the volume cannot do that; nothing is changed then. Or a step was interrupted: repeat it.
 pub fn take(folder: &Path, before: &str, or_group: bool) -> anyhow::Result<()> {
-    let cannot =
-        || format!("cannot make {} the agent's own (it stays as it is with regent.dev/agent-user: {before})", folder.display());
+    let cannot = || {
+        format!(
+            "cannot take ownership of {} for the agent (to leave it unchanged, set regent.dev/agent-user: {before})",
+            folder.display()
+        )
+    };
     complete(folder).with_context(cannot)?;
     if fs::metadata(folder).with_context(cannot)?.uid() == user() {
         return Ok(());
@@ -94,7 +98,7 @@ pub fn take(folder: &Path, before: &str, or_group: bool) -> anyhow::Result<()> {
             eprintln!("regent: {OPEN}, and the agent shares {} with it ({error})", folder.display());
             return Ok(());
         }
-        return Err(error).context("this volume cannot exchange it for a new folder").with_context(cannot);
+        return Err(error).context("this volume cannot swap it for a new directory").with_context(cannot);
     }
     complete(folder).with_context(cannot)
 }
@@ -106,7 +110,7 @@ pub fn warning(home: &Path) -> Option<String> {
         let database = std::env::var(SUPERVISOR).ok().and_then(|user| user.parse::<u32>().ok());
         database.is_some() && fs::metadata(home).ok().map(|about| about.uid()) == database
     });
-    is_open.then(|| format!("{OPEN}; regent.dev/agent-user: database takes this warning away"))
+    is_open.then(|| format!("{OPEN}; regent.dev/agent-user: database silences this warning"))
 }
 
 /// Has a new folder of this user's, which names the old one, stand in the place of `folder`.
@@ -171,7 +175,7 @@ pub fn clear(folder: &Path) {
     if let Err(error) = fs::remove_dir_all(&old)
         && error.kind() != ErrorKind::NotFound
     {
-        eprintln!("regent: {} stays, which is nothing to this cluster: {error}", old.display());
+        eprintln!("regent: cannot remove {}, which this cluster does not use: {error}", old.display());
     }
 }
 
@@ -196,7 +200,7 @@ fn see_open(path: &Path) -> io::Result<()> {
     let mut wanted = Access::READ_OK | Access::WRITE_OK;
     wanted.set(Access::EXEC_OK, about.is_dir());
     access(path, wanted).map_err(|error| {
-        io::Error::new(ErrorKind::PermissionDenied, format!("{} is not open to this user: {error}", path.display()))
+        io::Error::new(ErrorKind::PermissionDenied, format!("this user cannot access {}: {error}", path.display()))
     })?;
     // There the archive writes already, for both.
     if about.is_dir() && !path.ends_with(exchange::FOLDER) {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use regent_core::Reason;
 use regent_engine::Holdings;
 use regent_kube::access::Source;
 use regent_kube::events::{Happening, tell};
@@ -43,7 +44,7 @@ pub(crate) fn settings_alone() -> anyhow::Result<Config> {
 }
 
 fn made() -> anyhow::Result<Config> {
-    let environment = read()?.beside().context("cannot make a folder for passwords")?;
+    let environment = read()?.beside().context("cannot create a directory for passwords")?;
     let passwords = environment.password_files()?;
     // As the founder: only that one ever restores, and a backup's server does not care.
     let namespace = environment.pod.namespace.clone();
@@ -54,10 +55,12 @@ fn made() -> anyhow::Result<Config> {
         // Clusters of one name in two namespaces are two.
         backup.store = format!("{}/{namespace}", backup.store.trim_end_matches('/'));
         if let Some(directory) = backup.store.strip_prefix("file://") {
-            std::fs::create_dir_all(directory).with_context(|| format!("backup.store: cannot make {directory}"))?;
+            std::fs::create_dir_all(directory).with_context(|| format!("backup.store: cannot create {directory}"))?;
         }
     }
-    config.check().map_err(|message| anyhow::anyhow!("the pod's settings: {message}"))?;
+    config
+        .check()
+        .map_err(|message| anyhow::anyhow!(Reason::ConfigInvalid.tag(format!("the pod's configuration: {message}"))))?;
     Ok(config)
 }
 
@@ -119,7 +122,7 @@ pub async fn is_founded() -> anyhow::Result<bool> {
     match regent_kube::founding::is_founded(&access, &environment.pod.namespace, &environment.cluster).await {
         Ok(founded) => Ok(founded),
         Err(ApiError::NotFound) => Ok(false),
-        Err(error) => Err(error).context("whether the cluster was founded before is not known"),
+        Err(error) => Err(error).context("cannot determine whether the cluster is already bootstrapped"),
     }
 }
 
@@ -131,7 +134,7 @@ pub fn hand_over() -> anyhow::Result<()> {
     if !ownership::is_of_its_own() {
         return Ok(());
     }
-    ownership::share(&state_dir()).context("cannot open the agent's directory to the agent")
+    ownership::share(&state_dir()).context("cannot give the agent access to its directory")
 }
 
 /// Claims the founding for this pod's member; waits for the API server.
@@ -159,9 +162,9 @@ pub async fn await_inherited() -> anyhow::Result<()> {
             Ok(Some(_)) => return Ok(()),
             Ok(None) if is_founded().await.unwrap_or(false) => _ = founded.get_or_insert_with(Instant::now),
             Ok(None) | Err(ApiError::NotFound) => {}
-            Err(error) => println!("The API server is asked again for the settings of the adopted server: {error}"),
+            Err(error) => println!("Cannot read the adopted server's parameters from the API server, retrying: {error}"),
         }
-        println!("The adoption by pod 0 is waited for.");
+        println!("Waiting for pod 0 to finish the adoption.");
         sleep(BETWEEN).await;
     }
     Ok(())
@@ -184,8 +187,8 @@ pub async fn adopted_held() -> anyhow::Result<Holdings> {
     let environment = read()?;
     let access = Access::open(Source::InCluster, OTHER_TIME)?;
     let legacy = regent_kube::founding::legacy(&access, &environment.pod.namespace, &environment.cluster).await;
-    let held = legacy.context("what the adopted server held is not known")?.unwrap_or_default().held;
-    if held.is_empty() { Ok(Holdings::default()) } else { serde_json::from_str(&held).context("the founding record is damaged") }
+    let held = legacy.context("the adopted server's position is unknown")?.unwrap_or_default().held;
+    if held.is_empty() { Ok(Holdings::default()) } else { serde_json::from_str(&held).context("the bootstrap record is damaged") }
 }
 
 /// An Event of the pod: people look there first. Nothing depends on it.

@@ -30,7 +30,7 @@ pub fn of(tail: &str, starting: bool, ports: &str) -> String {
     let cause = starting.then(|| lines.clone().find(|line| has(line, &CAUSES) && !has(line, &HOLLOW))).flatten();
     match cause {
         Some(cause) if cause.contains("Address already in use") => {
-            format!("{cause}; end what listens on {ports}, or choose another `database.port`")
+            format!("{cause}; stop the process that listens on {ports}, or choose another `database.port`")
         }
         // PostgreSQL names the wrong lines before, as mere `LOG` lines.
         Some(cause) if cause.ends_with("contains errors") => {
@@ -47,7 +47,7 @@ pub fn unusable(tail: &str) -> Option<(String, bool)> {
     let says = |words: &[&str]| words.iter().all(|word| tail.contains(word));
     // A backup taken from a replica of one's own (MDEV-36025), or a lost binlog.
     if says(&["prepared transactions!", "--tc-heuristic-recover"]) {
-        return Some(("it has prepared transactions and no binlog that decides them".to_owned(), false));
+        return Some(("it has prepared transactions and no binlog to resolve them".to_owned(), false));
     }
     if NEWER.iter().any(|words| tail.contains(words)) {
         return Some((Reason::DataTooNew.tag(DATA_OF_NEWER), true));
@@ -94,7 +94,7 @@ mod tests {
         for (tail, cause) in TAKEN {
             let told = of(tail, true, "port 23306");
             assert!(told.contains(cause), "{told}");
-            assert!(told.ends_with("end what listens on port 23306, or choose another `database.port`"), "{told}");
+            assert!(told.ends_with("stop the process that listens on port 23306, or choose another `database.port`"), "{told}");
         }
     }
 

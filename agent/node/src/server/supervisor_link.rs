@@ -299,7 +299,7 @@ impl Connection {
             loop {
                 match connection.next_event()? {
                     Some(Event::Reply { id: 0, result: Ok(Done::Hello(hello)) }) => return Ok((connection, hello)),
-                    Some(Event::Reply { result, .. }) => return Err(format!("hello was answered by {result:?}")),
+                    Some(Event::Reply { result, .. }) => return Err(format!("unexpected handshake response: {result:?}")),
                     // Before our hello it tells nobody anything.
                     Some(_) => {}
                     None => connection.read().await?,
@@ -333,7 +333,7 @@ impl Connection {
             return if self.input.len() > LINE_MAX { Err("the supervisor sent too long a line".to_owned()) } else { Ok(None) };
         };
         let line: Vec<u8> = self.input.drain(..=end).collect();
-        serde_json::from_slice(&line).map(Some).map_err(|error| format!("the supervisor sent nonsense: {error}"))
+        serde_json::from_slice(&line).map(Some).map_err(|error| format!("the supervisor sent an invalid message: {error}"))
     }
 }
 

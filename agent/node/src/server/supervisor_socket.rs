@@ -14,7 +14,7 @@ use crate::pod::ownership;
 /// In words: nobody listens, or somebody who cannot be the supervisor.
 pub(crate) async fn connect(path: &Path) -> Result<UnixStream, String> {
     let stream = open(path).await.map_err(|error| error.to_string())?;
-    let who = stream.peer_cred().map_err(|error| format!("who listens cannot be known: {error}"))?.uid();
+    let who = stream.peer_cred().map_err(|error| format!("cannot identify the listening process: {error}"))?.uid();
     let beside = std::env::var(ownership::SUPERVISOR).ok().and_then(|user| user.parse::<u32>().ok());
     match rustix::process::geteuid().as_raw() {
         own if who == 0 || who == own || Some(who) == beside => Ok(stream),
@@ -26,8 +26,8 @@ pub(crate) async fn connect(path: &Path) -> Result<UnixStream, String> {
             Ok(stream)
         }
         own => Err(format!(
-            "{} is not the supervisor's: user {who} listens there, neither root nor this agent's own user ({own}); end that process, and \
-             put the socket into a directory that only root can change",
+            "{} is not the supervisor's: user {who} listens there, neither root nor this agent's own user ({own}); stop that \
+             process, and put the socket into a directory that only root can change",
             path.display()
         )),
     }

@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use isolation::{Isolated, Limits};
-use regent_core::MemberId;
 use regent_core::server_settings::plain_name;
+use regent_core::{MemberId, Reason};
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{EngineError, Fault, Host, Renewal, Status};
 use regent_supervisor::protocol::{Ask, Done, Exited, Start};
@@ -89,9 +89,12 @@ impl TemporaryServer {
     /// The settings have no server, or the supervisor did not start; in its words.
     pub async fn open(config: &Config, me: MemberId, data_dir: &Path, name: &str) -> anyhow::Result<Self> {
         let (Some(supervisor), Some(database)) = (&config.supervisor, &config.database) else {
-            bail!("a witness has no database server");
+            bail!(Reason::WrongMember.tag("a witness has no database server"));
         };
-        ensure!(!supervisor.command.is_empty(), "`supervisor.command` is needed, for example [mysqld]");
+        ensure!(
+            !supervisor.command.is_empty(),
+            Reason::ConfigInvalid.tag("`supervisor.command` is needed, for example [mysqld]")
+        );
         let run_dir = run_dir(database, name);
         let mut settings = config.engine_config(me).map_err(|message| anyhow!(message))?.context("no database server")?;
         // Files outside of the data directory are those of the member's own server.
@@ -242,13 +245,13 @@ impl TemporaryServer {
                     recovery.heed(&exited.tail);
                 }
                 let how = match (exited.code, exited.signal) {
-                    (_, Some(signal)) => format!("the server was ended by signal {signal}"),
-                    (code, _) => format!("the server ended with {}", code.unwrap_or_default()),
+                    (_, Some(signal)) => format!("the server was killed by signal {signal}"),
+                    (code, _) => format!("the server exited with {}", code.unwrap_or_default()),
                 };
                 let words = exit_diagnosis::of(&exited.tail, true, "the port");
                 Err(EngineError::new("start", Fault::Server, format!("{how}: {words}")))
             }
-            None if !news.connected => Err(EngineError::new("start", Fault::Unreachable, "the supervisor has ended")),
+            None if !news.connected => Err(EngineError::new("start", Fault::Unreachable, "the supervisor has exited")),
             None => Ok(()),
         }
     }
@@ -311,7 +314,7 @@ impl Supervisor {
             if let Some(status) = self.child.try_wait()? {
                 // Its last words may still be on their way.
                 sleep(KNOCK_AGAIN).await;
-                bail!("the supervisor ended ({status}): {}", self.last_line());
+                bail!("the supervisor exited ({status}): {}", self.last_line());
             }
             ensure!(Instant::now() < until, "the supervisor does not answer: {}", self.last_line());
             let _news = timeout(KNOCK_AGAIN, news.changed()).await;
@@ -337,7 +340,7 @@ impl Drop for Supervisor {
 fn listen(output: ChildStderr, said: &Mutex<VecDeque<String>>) {
     for line in BufReader::new(output).split(b'\n').map_while(Result::ok) {
         let line = String::from_utf8_lossy(&line).into_owned();
-        tracing::debug!(line, "Private server");
+        tracing::debug!(line, "Temporary server");
         let mut said = said.lock().unwrap_or_else(PoisonError::into_inner);
         if said.len() == LINES {
             said.pop_front();
@@ -351,7 +354,7 @@ pub fn bind(parent: Option<u32>) -> anyhow::Result<()> {
     let Some(parent) = parent else { return Ok(()) };
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
     let now = rustix::process::getppid().map_or(0, |pid| pid.as_raw_nonzero().get().unsigned_abs());
-    ensure!(now == parent, "the process that wanted this server has ended");
+    ensure!(now == parent, "the process that started this server has exited");
     Ok(())
 }
 

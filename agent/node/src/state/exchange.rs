@@ -70,7 +70,7 @@ pub fn bring(home: &Path, folder: &Path) {
         _ => Ok(()),
     };
     if let Err(error) = brought {
-        tracing::debug!(%error, "How the backups are is not known yet");
+        tracing::debug!(%error, "The backup status is not known yet");
     }
 }
 
@@ -80,7 +80,7 @@ pub(crate) fn lead_older(home: &Path) {
     let _left = fs::remove_file(&part);
     let made = symlink(Path::new(FOLDER).join(SAID[0]), &part).and_then(|()| fs::rename(&part, home.join(SAID[0])));
     if let Err(error) = made {
-        tracing::debug!(%error, "An older agent would not find how the backups are");
+        tracing::debug!(%error, "Cannot publish the backup status for older agents");
     }
 }
 
@@ -101,7 +101,7 @@ pub(crate) fn read_end(path: &Path, most: u64) -> io::Result<Vec<u8>> {
     let mut file = File::options().read(true).custom_flags(flags).open(path)?;
     let about = file.metadata()?;
     if !about.is_file() {
-        return Err(io::Error::other("it is no file"));
+        return Err(io::Error::other("it is not a regular file"));
     }
     file.seek(SeekFrom::Start(about.len().saturating_sub(most)))?;
     let mut text = Vec::new();

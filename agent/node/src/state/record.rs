@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use regent_core::Reason;
 use regent_core::member::Record;
 use regent_sys::file::write_private;
 use serde::{Deserialize, Serialize};
@@ -49,23 +50,27 @@ impl RecordFile {
             Err(error) => return Err(format!("cannot read {}: {error}", self.path.display())),
         };
         let envelope: Envelope = serde_json::from_str(&text).map_err(|error| {
-            format!(
-                "{} is damaged ({error}): this member's promises are lost; remove its data and let it join anew",
+            Reason::AgentStateInvalid.tag(format!(
+                "{} is damaged ({error}): this member's durable state is lost; remove its data and let it rejoin",
                 self.path.display()
-            )
+            ))
         })?;
         if envelope.version != VERSION {
-            return Err(format!("{} has version {}, this agent reads {VERSION}", self.path.display(), envelope.version));
+            return Err(Reason::AgentStateInvalid.tag(format!(
+                "{} has version {}, this agent reads {VERSION}",
+                self.path.display(),
+                envelope.version
+            )));
         }
         if envelope.cluster != self.cluster || envelope.member != self.member {
-            return Err(format!(
+            return Err(Reason::AgentStateInvalid.tag(format!(
                 "{} belongs to member {} of cluster {}, not to member {} of {}: check `directory`",
                 self.path.display(),
                 envelope.member,
                 envelope.cluster,
                 self.member,
                 self.cluster
-            ));
+            )));
         }
         self.set_mark();
         Ok(envelope.record)
@@ -123,7 +128,7 @@ mod tests {
         file.write(&Record::default()).expect("written");
         file.read().expect("the next start");
         fs::remove_file(&file.path).expect("removed");
-        assert!(file.read().expect_err("refused").contains("promises are lost"));
+        assert!(file.read().expect_err("refused").contains("durable state is lost"));
         fs::remove_dir_all(dir.path().join("raft")).expect("removed");
         assert_eq!(file.read(), Ok(Record::default()), "without a log it joins anew");
     }

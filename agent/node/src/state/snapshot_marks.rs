@@ -25,10 +25,10 @@ const SLACK: Duration = Duration::from_secs(10);
 /// Logs lie in the data directory or in a folder of it.
 const DEPTH: u32 = 1;
 
-const TORN: &str = "the storage has copied the volume while it changed, and not at one instant: no snapshot of this class can be trusted; \
-     choose another VolumeSnapshotClass, or make backups into a store";
-const LATE: &str = "the copy of the volume is younger than its marks: the agent was restarted just then, or the storage copies file by file, and \
-     not at one instant; take another snapshot, and if it fails, too, choose another VolumeSnapshotClass";
+const TORN: &str = "the storage did not copy the volume atomically: no snapshot of this class can be trusted; choose another \
+                    VolumeSnapshotClass, or back up to a repository";
+const LATE: &str = "the snapshot is newer than its markers: the agent restarted just then, or the storage copies file by file \
+                    instead of atomically; take another snapshot, and if that fails too, choose another VolumeSnapshotClass";
 
 /// One mark.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ pub fn judge(data: &Path, id: &str) -> anyhow::Result<Mark> {
     let paths = FILES.map(|name| data.join(name));
     let [Some(first), Some(second)] = paths.each_ref().map(|path| read(path).filter(|mark| mark.id == id)) else {
         anyhow::bail!(
-            "the volume does not bear the marks of this snapshot: the storage took longer than five minutes to begin it, or {TORN}"
+            "the volume lacks the markers of this snapshot: the storage took longer than five minutes to start it, or {TORN}"
         );
     };
     ensure!(first.count == second.count || first.count == second.count + 1, "{TORN}");
@@ -92,7 +92,7 @@ pub fn judge(data: &Path, id: &str) -> anyhow::Result<Mark> {
 }
 
 fn changed(path: &Path) -> anyhow::Result<SystemTime> {
-    fs::metadata(path).and_then(|about| about.modified()).with_context(|| format!("cannot look at {}", path.display()))
+    fs::metadata(path).and_then(|about| about.modified()).with_context(|| format!("cannot inspect {}", path.display()))
 }
 
 /// When the file that was written last was.

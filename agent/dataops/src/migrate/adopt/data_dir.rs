@@ -19,13 +19,17 @@ const MARKS: [(&str, EngineKind); 3] =
 const OTHERS: [(&str, &str, &str); 5] = [
     (
         "backup_label",
-        "a backup of it is under way, or it was made from one and never started",
+        "a backup of it is in progress, or it was restored from one and never started",
         "end the backup, or start the server once",
     ),
     ("standby.signal", "it is a standby of another server", "adopt that one, or promote this one first"),
-    ("recovery.signal", "it is being restored", "let its recovery end first"),
-    ("patroni.dynamic.json", "Patroni manages it", "end Patroni on all its members, and remove this file"),
-    (".regent-cluster", "it belongs to a cluster of Regent's already", "start `regent run` instead"),
+    ("recovery.signal", "it is being restored", "wait for its recovery to finish"),
+    ("patroni.dynamic.json", "Patroni manages it", "stop Patroni on all its members, and remove this file"),
+    (
+        ".regent-cluster",
+        "it already belongs to a Regent cluster",
+        "start the units regent-supervisor and regent-agent, or `regent run`",
+    ),
 ];
 
 /// What was found.
@@ -90,11 +94,11 @@ impl Place {
         let mut all = Vec::new();
         match (self.holds, self.wanted) {
             (None, Some(wanted)) => {
-                all.push(Finding::refuse(format!("{from} holds no database of {wanted}"), "name its data directory by --from"))
+                all.push(Finding::refuse(format!("{from} holds no {wanted} database"), "specify its data directory with --from"))
             }
             (Some(holds), Some(wanted)) if holds != wanted => {
                 all.push(Finding::refuse(
-                    format!("{from} holds a database of {holds}, the settings say {wanted}"),
+                    format!("{from} holds a {holds} database, but the configured engine is {wanted}"),
                     "correct `engine`, or --from",
                 ));
             }
@@ -106,20 +110,20 @@ impl Place {
         if !self.links.is_empty() {
             let names = self.links.join(", ");
             all.push(Finding::refuse(
-                format!("files of it lie elsewhere: {names}"),
-                "bring them into the data directory: copies would lack them",
+                format!("it has files outside the data directory: {names}"),
+                "move them into the data directory: clones would lack them",
             ));
         }
         // Into a folder further down everything can be renamed, but for the directory itself.
         if self.is_mount_point && !self.to.starts_with(&self.from) {
             all.push(Finding::refuse(
-                format!("{from} is the root of a volume: a copy is swapped in by renaming, beside it"),
+                format!("{from} is the root of a volume, but a reclone must rename the data directory"),
                 format!("stop the server, move everything in it into a directory of its own ({from}/data), and start it there"),
             ));
         } else if self.is_other_volume {
             all.push(Finding::refuse(
-                format!("`database.data_dir` ({to}) is on another volume than {from}, and nothing is copied"),
-                "choose a place on the same volume",
+                format!("`database.data_dir` ({to}) is on another volume than {from}, and adoption does not copy data"),
+                "choose a path on the same volume",
             ));
         }
         if self.is_taken {
@@ -127,26 +131,29 @@ impl Place {
         }
         if let Some(parent) = &self.closed_parent {
             all.push(Finding::refuse(
-                format!("the server's user may not write in {}, where copies are made beside the data", parent.display()),
-                "choose a `database.data_dir` whose parent does not exist yet, or give it to that user",
+                format!("the server's user cannot write to {}, where a reclone puts its copy", parent.display()),
+                "choose a `database.data_dir` whose parent does not exist yet, or make that user its owner",
             ));
         }
         if self.has_agent {
             all.push(Finding::refuse(
                 "this member belongs to a cluster already (there is a Raft log in `directory`)",
-                "adopt before the first `regent run`, or empty `directory`",
+                "adopt before the agent's first start, or empty `directory`",
             ));
         }
         if !self.is_founder {
             all.push(Finding::refuse(
-                "this member joins others, and would get their data",
-                "adopt on one that stands in `members`",
+                "this member joins an existing cluster, and would clone its data",
+                "adopt on a member listed in `members`",
             ));
         }
         if self.free < self.used {
             let missing = (self.used - self.free) >> 20;
             all.push(Finding::tell(
-                format!("there is no room for a second copy beside the data ({missing} MiB are missing): this member could not be copied anew"),
+                format!(
+                    "not enough disk space for a second copy of the data ({missing} MiB are missing): this member could not be \
+                     recloned"
+                ),
                 "enlarge the volume",
             ));
         }
@@ -170,7 +177,7 @@ pub(super) fn pour(from: &Path, to: &Path) -> anyhow::Result<()> {
     }
     let meta = fs::metadata(from)?;
     if !to.exists() {
-        fs::create_dir_all(to).with_context(|| format!("cannot make {}", to.display()))?;
+        fs::create_dir_all(to).with_context(|| format!("cannot create {}", to.display()))?;
         for dir in [to, to.parent().unwrap_or(to)] {
             // Whoever may not give it away has made it himself.
             let _own = chown(dir, Some(meta.uid()), Some(meta.gid()));
@@ -202,16 +209,16 @@ pub(super) fn pour(from: &Path, to: &Path) -> anyhow::Result<()> {
 pub(super) fn settings_file(database: &Database, old: &Heritage) -> Option<Finding> {
     match &database.server_settings_file {
         None if !old.settings.is_empty() => Some(Finding::refuse(
-            format!("{} settings of the old server's come along, and have no file", old.settings.len()),
-            "add `server_settings_file: /etc/regent/server-settings.yaml` to `database` in the settings of all members",
+            format!("no file is configured for the {} parameters migrated from the old server", old.settings.len()),
+            "add `server_settings_file: /etc/regent/server-settings.yaml` to `database` in the configuration of all members",
         )),
         Some(file) if !file.parent().is_some_and(Path::is_dir) => Some(Finding::refuse(
             format!("{} cannot be written", file.display()),
-            "make its directory, or choose another `database.server_settings_file`",
+            "create its directory, or choose another `database.server_settings_file`",
         )),
         Some(file) if file.exists() => Some(Finding::refuse(
             format!("{} exists, and would be overwritten", file.display()),
-            "move what it says to `database.server_settings`, and remove it",
+            "move its parameters to `database.server_settings`, and remove it",
         )),
         _ => None,
     }
@@ -222,7 +229,7 @@ pub(super) fn not_clean(dir: &Path, engine: EngineKind, log_index: &str) -> Opti
     match engine {
         EngineKind::Postgres => {
             let control = fs::read(dir.join("global/pg_control")).ok()?;
-            (state_of(&control)? != SHUT_DOWN).then(|| "its control file does not say that it was shut down".to_owned())
+            (state_of(&control)? != SHUT_DOWN).then(|| "its control file shows no clean shutdown".to_owned())
         }
         EngineKind::Mysql | EngineKind::Mariadb => {
             // As far as the flags of its first event.
@@ -307,8 +314,8 @@ mod tests {
 
     #[test]
     fn the_directory_must_be_one_of_the_engine() {
-        says(&Place { holds: None, ..good() }, "holds no database");
-        says(&Place { holds: Some(EngineKind::Mysql), ..good() }, "a database of mysql");
+        says(&Place { holds: None, ..good() }, "holds no postgres database");
+        says(&Place { holds: Some(EngineKind::Mysql), ..good() }, "a mysql database");
     }
 
     #[test]
@@ -318,7 +325,7 @@ mod tests {
             ("standby.signal", "a standby"),
             ("recovery.signal", "being restored"),
             ("patroni.dynamic.json", "Patroni"),
-            (".regent-cluster", "a cluster of Regent's"),
+            (".regent-cluster", "a Regent cluster"),
         ] {
             says(&Place { others: vec![file], ..good() }, words);
         }
@@ -356,7 +363,7 @@ mod tests {
     #[test]
     fn a_member_that_belongs_elsewhere_is_refused() {
         says(&Place { has_agent: true, ..good() }, "belongs to a cluster already");
-        says(&Place { is_founder: false, ..good() }, "joins others");
+        says(&Place { is_founder: false, ..good() }, "joins an existing cluster");
     }
 
     #[test]

@@ -85,7 +85,7 @@ impl Journal {
     }
 
     pub(super) fn write(&self, directory: &Path) -> anyhow::Result<()> {
-        fs::create_dir_all(directory).with_context(|| format!("cannot make {}", directory.display()))?;
+        fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
         let path = directory.join(FILE);
         write_private(&path, &serde_json::to_vec_pretty(self)?).with_context(|| format!("cannot write {}", path.display()))
     }
@@ -153,8 +153,8 @@ impl fmt::Display for Step {
         f.write_str(match self {
             Self::Begun => "the old server may still run",
             Self::Stopped => "the old server is stopped",
-            Self::Moved => "the data are in their new place",
-            Self::Claiming => "Regent's accounts are being made",
+            Self::Moved => "the data have been moved",
+            Self::Claiming => "Regent's accounts are being created",
             Self::Adopted => "it is complete",
         })
     }

@@ -21,7 +21,7 @@ pub(super) fn news(config: &Config) -> Vec<String> {
     if before.as_ref() != Some(&now)
         && let Err(error) = fs::create_dir_all(config.exchange()).and_then(|()| write_private(&path, now.as_bytes()))
     {
-        println!("What mounted settings files say cannot be noted in {}: {error}", path.display());
+        println!("Cannot record the contents of mounted configuration files in {}: {error}", path.display());
     }
     before.map_or_else(Vec::new, |before| added(&before, &now))
 }

@@ -56,7 +56,7 @@ impl OldServer {
             let name = socket.file_name().unwrap_or_default().to_string_lossy().into_owned();
             if is_postgres { name.starts_with(".s.PGSQL.") } else { !name.contains("mysqlx") }
         };
-        let socket = self.sockets.iter().find(fits).context("the old server listens on no unix socket: give it one")?;
+        let socket = self.sockets.iter().find(fits).context("the old server has no Unix socket: configure one")?;
         let (held, directory) = self.reach(socket.parent().context("its socket has no directory")?)?;
         let password = password.map(read_given).transpose().map_err(|message| anyhow!(message))?;
         let access = Access {
@@ -72,7 +72,7 @@ impl OldServer {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             Ok(runtime.block_on(examine(kind, &access))?)
         })?;
-        let told = asking.join().map_err(|_| anyhow!("the question to the old server failed"))?;
+        let told = asking.join().map_err(|_| anyhow!("cannot query the old server"))?;
         drop(held);
         told
     }
@@ -104,8 +104,8 @@ impl OldServer {
             profile.ends_with("(enforce)") || profile.contains(":object_r:") || profile.contains(":system_r:mysqld");
         is_enforced.then(|| {
             Finding::tell(
-                format!("the system lets the server use known directories only ({profile})"),
-                format!("allow it {} and what is made beside it, in that profile", to.display()),
+                format!("a security profile restricts the server's directories ({profile})"),
+                format!("allow {} and its sibling directories in that profile", to.display()),
             )
         })
     }
@@ -113,7 +113,7 @@ impl OldServer {
     /// Stops it in order, and its unit for good.
     pub(super) fn stop(&self, kind: EngineKind, unit: Option<&str>) -> anyhow::Result<()> {
         let pid = Pid::from_raw(self.pid).context("no process")?;
-        let handle = rustix::process::pidfd_open(pid, PidfdFlags::empty()).context("the old server has just ended")?;
+        let handle = rustix::process::pidfd_open(pid, PidfdFlags::empty()).context("the old server has just exited")?;
         match unit {
             Some(unit) => {
                 let done = Command::new("systemctl").args(["disable", "--now", unit]).output().context("cannot run systemctl")?;
@@ -135,7 +135,7 @@ impl OldServer {
             if begun.elapsed() > STOP {
                 bail!("the old server did not stop within {} min", STOP.as_secs() / 60);
             }
-            println!("… it still writes what it has in memory ({} s)", begun.elapsed().as_secs());
+            println!("… still flushing to disk ({} s)", begun.elapsed().as_secs());
         }
         Ok(())
     }

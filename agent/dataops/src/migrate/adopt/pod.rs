@@ -11,7 +11,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
-use regent_core::MemberId;
+use regent_core::{MemberId, Reason};
 use regent_engine::Holdings;
 use regent_kube::Happening;
 use regent_node::config::Config;
@@ -65,13 +65,13 @@ fn adopt(args: &AdoptArgs) -> anyhow::Result<()> {
         },
     };
     // Before anything is moved: from here on nobody takes the label away without a way back.
-    ensure!(in_runtime(pod::claims())?, "the cluster was founded before, by another pod");
+    ensure!(in_runtime(pod::claims())?, "another pod has already bootstrapped the cluster");
     let held = journal.old.held.clone();
     if journal.step != Step::Adopted {
         in_runtime(go_on(args, config, me, journal))?;
     }
     in_runtime(pod::share_inherited(&held))?;
-    println!("The database is adopted: the agent of this pod founds the cluster upon it.");
+    println!("The database is adopted: this pod's agent bootstraps the cluster from it.");
     Ok(())
 }
 
@@ -83,8 +83,8 @@ fn tell_news(args: &AdoptArgs) {
         return;
     }
     let words = format!(
-        "settings files that are mounted into the pod counted when its server was adopted, and do not any more; they say {} since: put that \
-         into the annotation regent.dev/server-settings",
+        "configuration files mounted into the pod are ignored since the adoption, but now set {}: put that into the annotation \
+         regent.dev/server-settings",
         news.join(", ")
     );
     println!("{words}");
@@ -99,7 +99,7 @@ fn tell_news(args: &AdoptArgs) {
 fn begin(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
     let database = config.database.as_ref().context("a witness has no database")?;
     // `<mount>/regent/data`
-    let volume = database.data_dir.ancestors().nth(2).context("the data directory is no folder of a volume")?;
+    let volume = database.data_dir.ancestors().nth(2).context("the data directory is not a subdirectory of a volume")?;
     if replica::is_begun(volume) {
         println!("The old replica's data are in {}.", replica::put_aside(volume)?.display());
     }
@@ -108,24 +108,29 @@ fn begin(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
     let Some(data) = existing_data::place(volume) else {
         ensure!(
             !founds || database.data_dir.exists(),
-            "there is no database on this volume to adopt: correct regent.dev/data-dir, or take regent.dev/existing-data away for a new one"
+            Reason::SourceNotEligible.tag(
+                "there is no database on this volume to adopt: correct regent.dev/data-dir, or remove regent.dev/existing-data \
+                 to create a new one"
+            )
         );
-        println!("There is no other database on this volume: this member copies the cluster's.");
+        println!("There is no other database on this volume: this member clones the cluster's data.");
         return Ok(None);
     };
     // After a way back this may be all that there is.
     ensure!(
         founds || !is_first,
-        "{} holds a database, and the cluster {1} was founded before: to adopt it once more delete ConfigMap {1}-regent, Service {1}-primary and \
-         its EndpointSlices, then this pod",
-        data.display(),
-        config.cluster
+        Reason::AlreadyBootstrapped.tag(format!(
+            "{} holds a database, but cluster {1} is already bootstrapped: to adopt it again, delete ConfigMap {1}-regent, \
+             Service {1}-primary and its EndpointSlices, then this pod",
+            data.display(),
+            config.cluster
+        ))
     );
     if !founds {
         set_aside(config, &data)?;
         return Ok(None);
     }
-    println!("A database is in {}: its server is started once more, to be asked.", data.display());
+    println!("Found a database in {}: starting its server to inspect it.", data.display());
     let mut old = OnceMore::start(config, &data)?;
     let (login, password_file) = old.login(config, &data)?;
     let asked = AdoptArgs {
@@ -146,33 +151,37 @@ fn begin(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
 
 /// A server that replicated with the adopted one has nothing that the cluster lacks, or a person decides.
 fn set_aside(config: &Config, data: &Path) -> anyhow::Result<()> {
-    const REMEDY: &str = "once nothing in it is wanted, delete this pod and its volume claim, and it copies";
+    const REMEDY: &str = "if you need none of its data, delete this pod and its volume claim to clone the cluster's";
     // Whoever adopts tells both in one.
     in_runtime(pod::await_inherited())?;
     let adopted = in_runtime(pod::adopted_held())?;
-    println!("A database is in {}: its server is started once more, to be asked what it holds.", data.display());
+    println!("Found a database in {}: starting its server to read its position.", data.display());
     let mut old = OnceMore::start(config, data)?;
     let (login, password) = old.login(config, data)?;
-    let server = old_server::find(data).context("the old server has ended")?;
+    let server = old_server::find(data).context("the old server has exited")?;
     let held = server.ask(config.engine, Some(&login), password.as_deref())?.heritage.held;
     drop(old);
-    let told = |held: &Holdings| held.position.as_ref().map_or_else(|| "what it does not tell".to_owned(), ToString::to_string);
+    let told = |held: &Holdings| held.position.as_ref().map_or_else(|| "an unknown position".to_owned(), ToString::to_string);
     ensure!(
         adopted.contains(&held) == Some(true),
-        "{} holds a database that may have what the cluster lacks: it holds {}, the adopted one held {}; {REMEDY}",
-        data.display(),
-        told(&held),
-        told(&adopted)
+        Reason::SourceNotEligible.tag(format!(
+            "{} holds a database that may have transactions the cluster lacks: it is at {}, the adopted one was at {}; {REMEDY}",
+            data.display(),
+            told(&held),
+            told(&adopted)
+        ))
     );
     let (used, free) = (regent_supervisor::used_bytes(data)?, disk_reserve::free(data)?);
     ensure!(
         free > used + used / 5,
-        "{} holds an old replica, and there is no room for a copy beside it: {REMEDY}",
-        data.display()
+        Reason::NotEnoughSpace.tag(format!(
+            "{} holds an old replica, and there is not enough disk space for a clone next to it: {REMEDY}",
+            data.display()
+        ))
     );
     let aside = replica::put_aside(data)?;
     println!(
-        "It held nothing that the adopted one did not. Its data are in {}; remove them once the cluster is whole.",
+        "The adopted server had all its transactions. Its data are in {}; remove them once all members are healthy.",
         aside.display()
     );
     Ok(())
@@ -193,10 +202,11 @@ fn give_back(args: &AdoptArgs) -> anyhow::Result<()> {
     let Some(journal) = Journal::read(&config.directory)? else {
         if data.exists() {
             bail!(
-                "this cluster has adopted no database, so there is none to give back: regent.dev/existing-data: return is for those that have"
+                Reason::NoRollbackData
+                    .tag("regent.dev/existing-data: return does not apply: this cluster has adopted no database")
             );
         }
-        println!("The data are back already.");
+        println!("The adoption is already rolled back.");
         return Ok(());
     };
     if journal.step >= Step::Stopped {
@@ -223,7 +233,7 @@ pub(super) fn leave_sign(from: &Path) -> anyhow::Result<()> {
         fs::create_dir_all(from)?;
         fs::write(from.join(SIGN), WORDS)
     };
-    write().with_context(|| format!("cannot leave word in {}", from.display()))
+    write().with_context(|| format!("cannot write a notice in {}", from.display()))
 }
 
 /// Takes it away again, with the place if that was made for it.

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use regent_core::Reason;
 use regent_engine::Heritage;
 use regent_node::config::{Config, Database};
 use regent_node::pod::existing_data::ASIDE;
@@ -16,25 +17,34 @@ const PART: &str = "before-regent.part";
 
 pub(super) fn set_aside(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Result<()> {
     let from = args.from.clone().unwrap_or_else(|| database.data_dir.clone());
-    let from = from.canonicalize().with_context(|| format!("{}: name the old data directory by --from", from.display()))?;
+    let from = from.canonicalize().with_context(|| format!("{}: specify the old data directory with --from", from.display()))?;
     ensure!(
         !config.directory.join("raft").exists(),
-        "this member belongs to a cluster already (there is a Raft log in {}): nothing was changed",
-        config.directory.display()
+        Reason::AlreadyBootstrapped.tag(format!(
+            "this member belongs to a cluster already (there is a Raft log in {}): nothing was changed",
+            config.directory.display()
+        ))
     );
     let Some(server) = old_server::find(&from) else {
-        bail!("no server runs on {}, and only it can say whose replica it is: start it as ever", from.display());
+        bail!(
+            Reason::SourceNotEligible
+                .tag(format!("no server runs on {}, so its replication source is unknown: start it as usual", from.display()))
+        );
     };
     let old = server.ask(config.engine, args.login.as_deref(), args.password_file.as_deref())?.heritage;
     if old.upstream.is_empty() {
-        bail!(
-            "the server on {} receives from nobody: it may hold what no other has. Adopt it if the others are its replicas; else let it follow the one that is \
-             adopted, or take its data away yourself",
+        bail!(Reason::SourceNotEligible.tag(format!(
+            "the server on {} is not a replica, so it may hold data that no other has. Adopt it if the others are its replicas; \
+             otherwise make it a replica of the adopted server, or move its data away yourself",
             from.display()
-        );
+        )));
     }
     if let Some(why) = is_needed(&old) {
-        bail!("the server on {} receives from {}, but {why}; nothing was changed", from.display(), old.upstream);
+        bail!(Reason::SourceNotEligible.tag(format!(
+            "the server on {} replicates from {}, but {why}; nothing was changed",
+            from.display(),
+            old.upstream
+        )));
     }
     let aside = free_place(&from)?;
     println!("The server on {} is a replica of {}.", from.display(), old.upstream);
@@ -48,9 +58,12 @@ pub(super) fn set_aside(args: &AdoptArgs, config: &Config, database: &Database) 
     println!("stopping it …");
     server.stop(config.engine, args.stop_unit.as_deref())?;
     move_aside(&from, &aside)?;
-    println!("Its data are in {}, as it left them; remove them once the cluster is whole.", aside.display());
-    println!("Adopt {} on its own machine, then start this member: it copies.", old.upstream);
-    println!("The way back, until the cluster has served: move them to {} again, and start the old server.", from.display());
+    println!("Its data are in {}, unchanged; remove them once all members are healthy.", aside.display());
+    println!("Adopt {} on its own host, then start this member: it clones the data.", old.upstream);
+    println!(
+        "To roll back before the cluster accepts writes: move the data back to {}, and start the old server.",
+        from.display()
+    );
     Ok(())
 }
 
@@ -58,11 +71,12 @@ pub(super) fn set_aside(args: &AdoptArgs, config: &Config, database: &Database) 
 fn is_needed(old: &Heritage) -> Option<String> {
     if old.writable {
         return Some(
-            "it is writable, and may hold what no other has: see that nobody writes there, SET GLOBAL read_only = 1, and try again".to_owned(),
+            "it is writable, and may hold data that no other has: stop all writes to it, SET GLOBAL read_only = 1, and try again"
+                .to_owned(),
         );
     }
     let followers = old.followers.join(", ");
-    (!followers.is_empty()).then(|| format!("others read from it: {followers}. End these, or set them aside, first"))
+    (!followers.is_empty()).then(|| format!("others replicate from it: {followers}. Stop them or set them aside first"))
 }
 
 /// Sets the data aside; returns where they are.

@@ -78,23 +78,23 @@ impl<'a> Report<'a> {
             return Ok(());
         }
         println!("{} {} in {}, {} MiB: {}", self.engine, self.version, self.from.display(), self.bytes >> 20, self.holds);
-        for (title, refuses) in [("Keeps it from being adopted:", true), ("Good to know:", false)] {
+        for (title, refuses) in [("Blocks the adoption:", true), ("Good to know:", false)] {
             let part: Vec<&Finding> = self.findings.iter().filter(|finding| finding.refuses == refuses).collect();
             if !part.is_empty() {
                 println!("\n{title}");
                 part.iter().for_each(|finding| println!("  * {finding}"));
             }
         }
-        list("Comes along as server settings:", self.comes_along);
+        list("Migrated as database parameters:", self.comes_along);
         if !self.in_the_data.is_empty() {
             let names: Vec<String> = self.in_the_data.iter().map(|path| path.display().to_string()).collect();
-            println!("\nComes along in the data directory: {}", names.join(", "));
+            println!("\nMigrated in the data directory: {}", names.join(", "));
         }
         if let Some(rules) = self.client_rules {
-            println!("\nComes along as rules for clients; who comes by a router has the address of its member:");
+            println!("\nMigrated as client authentication rules (a client of a router has the address of that member):");
             rules.lines().filter(|line| !line.starts_with('#')).for_each(|line| println!("  {line}"));
         }
-        list("Regent's own from now on, whatever was set:", self.regents_own);
+        list("Overridden by Regent from now on:", self.regents_own);
         println!("\nEach other member copies the data in about {}.", duration(Duration::from_secs(self.copy_seconds)));
         Ok(())
     }
@@ -119,14 +119,14 @@ fn duration(time: Duration) -> String {
 /// What is left to do.
 pub(super) fn next_steps(source: &Source, config: &Config, journal: &Journal, took: Duration) {
     println!("\nAdopted in {}: the data are in {}.", duration(took), journal.to.display());
-    println!("1. Start this member: regent run {source}");
+    println!("1. Start this member: `systemctl enable --now regent-supervisor regent-agent`, or `regent run {source}`");
     if let Some(settings) = config.database.as_ref().and_then(|database| database.server_settings_file.as_ref()) {
         let rules = config.database.iter().flat_map(|database| journal.doors.files(database)).map(|(file, _)| file);
         let files: Vec<String> = [settings.as_path()].into_iter().chain(rules).map(|file| file.display().to_string()).collect();
-        println!("2. Copy {} to the other members, to the same place.", files.join(", "));
+        println!("2. Copy {} to the same path on the other members.", files.join(", "));
     }
-    println!("3. Start the other members, with empty data directories: they copy.");
-    println!("The way back, until another member was primary: regent adopt --undo {source}");
+    println!("3. Start the other members with empty data directories: they clone the data.");
+    println!("To roll back, unless another member has been primary: regent adopt --undo {source}");
 }
 
 #[cfg(test)]

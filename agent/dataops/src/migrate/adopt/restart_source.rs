@@ -58,9 +58,9 @@ impl OnceMore {
     pub(super) fn start(config: &Config, data: &Path) -> anyhow::Result<Self> {
         let database = config.database.as_ref().context("a witness has no database")?;
         let words = command_of(config)?;
-        let Some((program, first)) = words.split_first() else { bail!("the pod does not say which program its server is") };
+        let Some((program, first)) = words.split_first() else { bail!("the pod does not specify the server binary") };
         let folder = database.run_dir.with_file_name("old");
-        fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+        fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
         let mut command = Command::new(program);
         command.args(first).current_dir(data);
         let given = database.server_settings.iter().map(|(name, value)| format!("{name}={value}"));
@@ -70,12 +70,12 @@ impl OnceMore {
             if !database.client_rules_file.as_ref().is_some_and(|file| rules::are_given(config, file, true)) {
                 let mut asked = Command::new(program);
                 asked.args(first).arg("-D").arg(data).args(given.clone().flat_map(|setting| ["-c".to_owned(), setting]));
-                let told = asked.args(["-C", "hba_file"]).output().context("cannot ask for the old server's rules")?;
+                let told = asked.args(["-C", "hba_file"]).output().context("cannot locate the old server's pg_hba.conf")?;
                 // A script that starts the server may say something first.
                 people =
                     Some(PathBuf::from(String::from_utf8_lossy(&told.stdout).lines().next_back().unwrap_or_default().trim()));
             }
-            fs::write(folder.join(RULES), FOR_US).context("cannot write rules for clients")?;
+            fs::write(folder.join(RULES), FOR_US).context("cannot write the client authentication rules")?;
             let own = [
                 "listen_addresses=".to_owned(),
                 format!("unix_socket_directories={}", folder.display()),
@@ -119,7 +119,7 @@ impl OnceMore {
         let (mut refused, mut told) = (None, Instant::now());
         loop {
             if let Some(status) = self.child.try_wait()? {
-                bail!("the old server does not start any more ({status}): its last lines above say why");
+                bail!("the old server no longer starts ({status}): see its output above");
             }
             let Some(server) = old_server::find(data) else {
                 sleep(AGAIN);
@@ -142,16 +142,14 @@ impl OnceMore {
                         EngineKind::Postgres => {
                             "POSTGRES_USER in the pod template must name its superuser, if that is not postgres"
                         }
-                        _ => {
-                            "give the present password of root in the pod template, as MYSQL_ROOT_PASSWORD or MARIADB_ROOT_PASSWORD"
-                        }
+                        _ => "set the current root password in the pod template, as MYSQL_ROOT_PASSWORD or MARIADB_ROOT_PASSWORD",
                     };
-                    return Err(error.context(format!("the old server lets nobody in who may read everything: {remedy}")));
+                    return Err(error.context(format!("cannot log in to the old server as a superuser: {remedy}")));
                 }
             }
             if told.elapsed() > SAY_AGAIN {
                 told = Instant::now();
-                println!("… the old server still starts");
+                println!("… the old server is still starting");
             }
             sleep(AGAIN);
         }
@@ -165,7 +163,7 @@ impl OnceMore {
         for entry in theirs.parent().and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten().flatten() {
             let _there = symlink(entry.path(), self.folder.join(entry.file_name()));
         }
-        fs::write(self.folder.join(RULES), text).context("cannot write rules for clients")
+        fs::write(self.folder.join(RULES), text).context("cannot write the client authentication rules")
     }
 }
 
@@ -189,10 +187,10 @@ fn means_it(error: &anyhow::Error) -> bool {
 
 /// PostgreSQL refuses a data directory that its group may write; a volume is given to the pod's group when it is mounted.
 fn close_to_group(data: &Path) -> anyhow::Result<()> {
-    let mode = fs::metadata(data).with_context(|| format!("cannot look at {}", data.display()))?.permissions().mode();
+    let mode = fs::metadata(data).with_context(|| format!("cannot inspect {}", data.display()))?.permissions().mode();
     if mode & 0o027 != 0 {
         let closed = fs::Permissions::from_mode(mode & !0o027);
-        fs::set_permissions(data, closed).with_context(|| format!("cannot close {} to its group", data.display()))?;
+        fs::set_permissions(data, closed).with_context(|| format!("cannot remove group access from {}", data.display()))?;
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ pub(super) struct Doors {
 /// Options of rules that are passwords.
 const SECRETS: [&str; 2] = ["ldapbindpasswd", "radiussecrets"];
 const IN_A_SECRET: &str =
-    "put yours into a Secret, under the key pg_hba.conf, and name it by the annotation regent.dev/client-rules-secret";
+    "put your rules into a Secret under the key pg_hba.conf, and name it in the annotation regent.dev/client-rules-secret";
 const BY_PASSWORD: &str = "host all all all md5";
 const HEAD: &str = "# Written by `regent adopt`: the old server's rules for clients. The same on all members.\n";
 
@@ -49,18 +49,19 @@ fn inherited(config: &Config, database: &Database, old: Option<&ClientRules>, is
     let Some(file) = &database.client_rules_file else {
         if database.client_rules.is_none() {
             findings.push(Finding::refuse(
-                "rules of pg_hba.conf come along, and have no file",
-                "add `client_rules_file: /etc/regent/client-rules.conf` to `database` in the settings of all members; or `client_rules: host all all all md5`, and whoever has a password gets in",
+                "no file is configured for the rules migrated from pg_hba.conf",
+                "add `client_rules_file: /etc/regent/client-rules.conf` to `database` in the configuration of all members; or \
+                 `client_rules: host all all all md5`, which admits any client with a valid password",
             ));
         }
         return (doors, findings);
     };
     if are_given(config, file, is_pod) {
-        findings.push(Finding::tell(format!("{} counts, and not the old server's pg_hba.conf", file.display()), ""));
+        findings.push(Finding::tell(format!("{} applies instead of the old server's pg_hba.conf", file.display()), ""));
         return (doors, findings);
     }
     if is_pod && SECRETS.iter().any(|secret| old.rules.contains(secret)) {
-        findings.push(Finding::refuse("rules of pg_hba.conf hold passwords, which would come along in a ConfigMap", IN_A_SECRET));
+        findings.push(Finding::refuse("pg_hba.conf contains passwords, which would be copied into a ConfigMap", IN_A_SECRET));
         return (doors, findings);
     }
     // Clients of pods come by a Service, and have the address that it leaves them.
@@ -70,11 +71,11 @@ fn inherited(config: &Config, database: &Database, old: Option<&ClientRules>, is
             findings.extend(inherited.told.into_iter().map(|told| Finding::tell(format!("pg_hba.conf, {told}"), "")));
         }
         Err(wrong) => findings.push(Finding::refuse(
-            format!("rules of pg_hba.conf that no member would take: {}", wrong.join("; ")),
+            format!("unsupported rules in pg_hba.conf: {}", wrong.join("; ")),
             if is_pod {
                 IN_A_SECRET
             } else {
-                "change them there, so that each file says everything itself; or write `client_rules_file` yourself"
+                "edit them so that each file is self-contained, or write `client_rules_file` yourself"
             },
         )),
     }
@@ -84,15 +85,18 @@ fn inherited(config: &Config, database: &Database, old: Option<&ClientRules>, is
         Some(file) if file.exists() => {}
         Some(_) => doors.maps = Some(format!("{HEAD}{}\n", old.maps.trim_end())),
         None => findings.push(Finding::refuse(
-            "names of pg_ident.conf come along, and have no file",
-            "add `client_maps_file: /etc/regent/client-maps.conf` to `database` in the settings of all members",
+            "no file is configured for the maps migrated from pg_ident.conf",
+            "add `client_maps_file: /etc/regent/client-maps.conf` to `database` in the configuration of all members",
         )),
     }
     // After the old server's end nobody would get in.
     if let Some(rules) = doors.rules.clone() {
         let maps = if doors.maps.is_some() { old.maps.clone() } else { String::new() };
         if let Err(why) = (ClientRules { rules, maps }).check() {
-            findings.push(Finding::refuse(format!("what would come along is not taken by any member: {why}"), "change it there"));
+            findings.push(Finding::refuse(
+                format!("members would reject the migrated rules: {why}"),
+                "correct them on the old server",
+            ));
         }
     }
     (doors, findings)
@@ -133,7 +137,7 @@ impl Doors {
             if rustix::process::geteuid().is_root() {
                 let owner = fs::metadata(&database.admin_password_file)?;
                 chown(file, Some(owner.uid()), Some(owner.gid()))
-                    .with_context(|| format!("cannot give {} away", file.display()))?;
+                    .with_context(|| format!("cannot change the owner of {}", file.display()))?;
             }
         }
         Ok(())

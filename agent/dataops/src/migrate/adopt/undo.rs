@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use regent_core::MemberId;
 use regent_core::member::Record;
+use regent_core::{MemberId, Reason};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_node::state::record::RecordFile;
@@ -47,11 +47,11 @@ pub(super) async fn run(args: &AdoptArgs, mut config: Config, me: MemberId, mut 
         // Undone again from here, should this be interrupted.
         journal.reach(Step::Claiming, &config.directory)?;
         config.take_server_settings().map_err(|message| anyhow!(message))?;
-        println!("taking Regent's accounts out of the data …");
+        println!("dropping Regent's accounts …");
         if let Err(error) = give_back(&config, me, &journal).await {
             // The old server would recover by its own old log, which lacks what clients were told since.
             ensure!(!has_served, "the data stay where they are, in {}: {error:#}", journal.to.display());
-            println!("Regent's accounts stay in the data ({error:#}): drop whatever is called regent, once the old server runs");
+            println!("Cannot drop Regent's accounts ({error:#}): drop everything named regent once the old server runs");
         }
         restore_files(&journal)?;
         journal.reach(Step::Moved, &config.directory)?;
@@ -68,22 +68,19 @@ pub(super) async fn run(args: &AdoptArgs, mut config: Config, me: MemberId, mut 
     }
     let aside = set_aside(&config.directory)?;
     Journal::remove(&config.directory)?;
-    println!("The old data are in {} again, as the old server wants them.", journal.from.display());
+    println!("The data are back in {}, ready for the old server.", journal.from.display());
     match &journal.unit {
         Some(unit) => println!("Start it: systemctl enable --now {unit}"),
         None if journal.runs_again() => {
-            println!("It still runs. If the adoption had told it to stop, it ends by itself: start it as ever then.");
+            println!("It is still running. If the adoption had begun to stop it, wait for it to exit, then start it as usual.");
         }
-        None => println!("Start the old server as ever."),
+        None => println!("Start the old server as usual."),
     }
     if has_served {
-        println!("Its old replicas must be copied anew: its own log lacks what was written in the cluster.");
+        println!("Reclone its old replicas: its own log lacks what was written in the cluster.");
     }
     if let Some(aside) = aside {
-        println!(
-            "What this member's agent knew is in {}. Empty the other members before they join anything again.",
-            aside.display()
-        );
+        println!("The agent's state is saved in {}. Empty the other members before they join a cluster again.", aside.display());
     }
     Ok(())
 }
@@ -94,7 +91,12 @@ async fn nobody_runs(config: &Config) -> anyhow::Result<()> {
     let all = config.members.iter().map(|member| (member.name.clone(), member.api.clone()));
     for (name, address) in all.chain([(config.member.name.clone(), own)]).filter(|(_, address)| !address.is_empty()) {
         let answers = matches!(timeout(ANSWERS, TcpStream::connect(&address)).await, Ok(Ok(_)));
-        ensure!(!answers, "the agent of {name} runs ({address}): stop regent on the other members first, on this one last");
+        ensure!(
+            !answers,
+            Reason::StillRunning.tag(format!(
+                "the agent of {name} is running ({address}): stop Regent on the other members first, on this one last"
+            ))
+        );
     }
     Ok(())
 }
@@ -107,12 +109,14 @@ fn too_late(record: &Record, only_primary: bool) -> Option<String> {
     }
     if served != Some(record.newest) {
         return Some(format!(
-            "another member was primary after this one (epoch {}): the old place would lack what was written there",
+            "another member was primary after this one (epoch {}): a rollback would lose its writes",
             record.newest.0
         ));
     }
     (!only_primary).then(|| {
-        "this cluster has served, and only its members know who was primary last: if it was this one, to the end, add --only-primary".to_owned()
+        "this cluster has accepted writes, and only its members know which was primary last: if it was this one, add \
+         --only-primary"
+            .to_owned()
     })
 }
 

@@ -26,7 +26,7 @@ use crate::restore::rollback;
 pub(super) fn renew(folder: &Path, data: &Path, id: &str) -> anyhow::Result<()> {
     let is_new = fs::read_to_string(folder.join(COPIED)).is_ok_and(|made| made == id);
     if is_new || !snapshot_marks::is_of(data, id) {
-        println!("Nothing is done: the agent's folder is this cluster's.");
+        println!("Nothing to do: the agent's directory belongs to this cluster.");
         return Ok(());
     }
     let (old, new) = (with_suffix(folder, &format!(".{id}")), with_suffix(folder, ".new"));
@@ -39,12 +39,12 @@ pub(super) fn renew(folder: &Path, data: &Path, id: &str) -> anyhow::Result<()> 
         moved.with_context(|| format!("cannot put {} aside", folder.display()))?;
     }
     rollback::remove(&new)?;
-    make(&new, id).and_then(|()| fs::rename(&new, folder)).with_context(|| format!("cannot make {}", folder.display()))?;
+    make(&new, id).and_then(|()| fs::rename(&new, folder)).with_context(|| format!("cannot create {}", folder.display()))?;
     // What another user has closed stays until that one comes (`regent folder`).
     if fs::remove_dir_all(&old).is_err_and(|error| error.kind() != ErrorKind::NotFound) {
         println!("{} belongs to another user, who may remove it.", old.display());
     }
-    println!("The agent's folder is new.");
+    println!("Reset the agent's directory.");
     Ok(())
 }
 

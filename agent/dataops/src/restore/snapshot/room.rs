@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
+use regent_core::Reason;
 use regent_node::disk_reserve;
 
 /// Beside the log: what a replay writes itself, bytes.
@@ -17,9 +18,12 @@ pub(super) fn see(data: &Path, log: u64) -> anyhow::Result<()> {
     let needed = log.saturating_add(SPARE);
     ensure!(
         free >= needed,
-        "the volume has {} MiB free, and the log behind the snapshot needs {} MiB: raise `storage` of the Database, or the claim's size",
-        free >> 20,
-        needed >> 20
+        Reason::NotEnoughSpace.tag(format!(
+            "the volume has {} MiB free, and the WAL or binlog since the snapshot needs {} MiB: raise `storage` of the \
+             Database, or the claim's size",
+            free >> 20,
+            needed >> 20
+        ))
     );
     Ok(())
 }

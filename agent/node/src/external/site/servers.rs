@@ -84,12 +84,12 @@ impl Servers {
             Some(tls) if !tls.anchors.is_empty() => {}
             Some(tls) if !tls.trouble.is_empty() => return Err(format!("{address} of the other site: {}", tls.trouble)),
             _ if self.failure.is_empty() => {
-                return Err(format!("nobody at the other site tells yet by what {address} is verified"));
+                return Err(format!("the other site has not yet published the certificate that verifies {address}"));
             }
             _ => {
                 return Err(format!(
-                    "nobody at the other site tells by what {address} is verified: upgrade the agents there, or name the CA of their servers \
-                     in `move_in.ca_file` ({})",
+                    "the other site publishes no certificate that verifies {address}: upgrade its agents, or specify the CA of \
+                     its servers in `move_in.ca_file` ({})",
                     self.failure
                 ));
             }

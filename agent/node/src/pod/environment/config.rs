@@ -123,8 +123,8 @@ impl Environment {
     /// Pod 0 joins only where the record says that somebody has founded; the record outlives the StatefulSet and its volumes.
     fn founded_before(&self) -> String {
         format!(
-            "ConfigMap {0}-regent says that the cluster was founded before: if all its volumes are gone, delete Service {0}-primary and \
-             its EndpointSlices, then remove the key `founded` there, then delete this pod",
+            "ConfigMap {0}-regent shows that the cluster is already bootstrapped: if all its volumes are gone, delete Service \
+             {0}-primary and its EndpointSlices, then remove the key `founded` from the ConfigMap, then delete this pod",
             self.cluster
         )
     }

@@ -50,7 +50,7 @@ impl Reader<'_> {
     pub(super) fn json<T: serde::de::DeserializeOwned + Default>(&mut self, name: &str) -> T {
         let Some(text) = self.optional(name) else { return T::default() };
         serde_json::from_str(&text).unwrap_or_else(|error| {
-            self.problems.push(format!("{name} is no JSON of settings: {error}"));
+            self.problems.push(format!("{name} is not valid JSON for this setting: {error}"));
             T::default()
         })
     }
@@ -74,7 +74,7 @@ impl Reader<'_> {
     fn address(&mut self, text: &str) -> Option<IpAddr> {
         let address = text.parse::<IpAddr>();
         if address.is_err() {
-            self.problems.push(format!("POD_IP: '{text}' is no IP address"));
+            self.problems.push(format!("POD_IP: '{text}' is not an IP address"));
         }
         address.ok()
     }
@@ -84,9 +84,8 @@ impl Reader<'_> {
         let ordinal = pod.rsplit_once('-').and_then(|(_, number)| number.parse().ok());
         ordinal.unwrap_or_else(|| {
             if !pod.is_empty() {
-                self.problems.push(format!(
-                    "POD_NAME is '{pod}', which ends in no number: only pods of a StatefulSet have what a member needs"
-                ));
+                self.problems
+                    .push(format!("POD_NAME is '{pod}', which has no ordinal: only pods of a StatefulSet can be members"));
             }
             0
         })
@@ -97,7 +96,7 @@ impl Reader<'_> {
             None | Some("database") => database,
             Some("router") => READ_WRITE_PORT,
             Some(other) => {
-                self.problems.push(format!("REGENT_SLICE_PORT is '{other}': say database or router"));
+                self.problems.push(format!("REGENT_SLICE_PORT is '{other}': use database or router"));
                 database
             }
         }
