@@ -19,7 +19,7 @@ use serde::Serialize;
 
 use crate::binlog::Gtid;
 use crate::layout::{BaseId, Began, Manifest, Piece, Reign, Verified};
-use crate::line::{has, is_on, up_to};
+use crate::lineage::{has, is_on, up_to};
 pub use clocks::Twice;
 
 /// One complete copy.

@@ -14,7 +14,7 @@ use regent_core::{EngineKind, Reason};
 use crate::catalogue::{Plan, Wish};
 use crate::error::Error;
 use crate::layout::{Piece, Reign};
-use crate::line::counts;
+use crate::lineage::counts;
 use crate::place::Log;
 use crate::write_times::{self, Cut};
 use crate::{binlog, wal, wal_edit};

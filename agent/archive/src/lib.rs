@@ -11,13 +11,13 @@
 //!
 //! No name is ever written twice: founding and epoch are part of it, and the lease gives each epoch one writer.
 
-mod ask;
+mod agent_client;
 mod binlog;
 pub mod catalogue;
 mod error;
 mod files;
 pub mod layout;
-mod line;
+mod lineage;
 pub mod lives;
 mod parts;
 pub mod passing;
@@ -34,11 +34,11 @@ mod wal;
 pub mod wal_edit;
 mod write_times;
 
-pub use ask::Agent;
+pub use agent_client::Agent;
 pub use catalogue::{Catalogue, Plan, Refusal, Span, Wish};
 pub use error::Error;
 pub use layout::{BaseId, Began, Extent, Founding, Manifest, Piece, Reign, Verified, founding_id};
-pub use line::has;
+pub use lineage::has;
 pub use lives::{Answer, Whose};
 pub use place::{Life, Log, Place, Progress, Told};
 pub use retention::Keep;

@@ -6,12 +6,12 @@
 //! ```
 
 mod counted;
+mod diagnosis;
 mod http;
 mod options;
 mod progress;
 #[cfg(test)]
 mod wire_tests;
-mod words;
 
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
@@ -165,7 +165,7 @@ impl Store {
                 Ok(_) => Ok(true),
                 Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => Ok(false),
                 // The name is ours alone: the condition is only a guard.
-                Err(error) if words::knows_no_condition(&error) => put(PutMode::Overwrite).await.map(|_| true),
+                Err(error) if diagnosis::knows_no_condition(&error) => put(PutMode::Overwrite).await.map(|_| true),
                 Err(error) => Err(error),
             }
         };
@@ -180,9 +180,9 @@ impl Store {
         let Some(checksummed) = &self.checksummed else { return self.inner.put_opts(path, payload, options).await };
         if !self.needs_checksums.load(Ordering::Relaxed) {
             match self.inner.put_opts(path, payload.clone(), options.clone()).await {
-                Err(error) if words::needs_checksum(&error) => self.needs_checksums.store(true, Ordering::Relaxed),
+                Err(error) if diagnosis::needs_checksum(&error) => self.needs_checksums.store(true, Ordering::Relaxed),
                 // A store that refuses a large upload by its headers may reset the connection before its answer is read.
-                Err(error) if words::was_reset(&error) => {
+                Err(error) if diagnosis::was_reset(&error) => {
                     let stored = checksummed.put_opts(path, payload, options).await.map_err(|_| error)?;
                     self.needs_checksums.store(true, Ordering::Relaxed);
                     return Ok(stored);
@@ -290,7 +290,7 @@ impl Store {
             self.counted.one(kind);
             let failed = match timeout(self.deadline, request()).await {
                 Ok(Ok(done)) => return Ok(done),
-                Ok(Err(error)) => words::explain(&self.url, what, &error),
+                Ok(Err(error)) => diagnosis::explain(&self.url, what, &error),
                 Err(_) => Error::Away { store: self.url.clone(), why: format!("no answer within {} s", self.deadline.as_secs()) },
             };
             let waits = since.get_or_insert_with(Instant::now).elapsed() < self.patience && matches!(failed, Error::Away { .. });

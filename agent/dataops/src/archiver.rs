@@ -33,7 +33,7 @@ use regent_node::config::source::Source;
 use regent_node::config::{Backup, Config};
 use regent_node::logs::LogFormat;
 use regent_node::{clock, logs, pod};
-use retention::{Kept, Retention};
+use retention::{Retention, RetentionScope};
 use rustix::fs::{FlockOperation, flock};
 use status::Status;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -72,7 +72,7 @@ struct Archive {
     _alone: std::fs::File,
     store: Store,
     agent: Agent,
-    serves: Option<Serves>,
+    serves: Option<PrimaryTasks>,
     /// Whose data the cluster has ([`ClusterView::life`]).
     life: Option<u64>,
     source: Source,
@@ -83,7 +83,7 @@ struct Archive {
 }
 
 /// What is done while this member is primary.
-struct Serves {
+struct PrimaryTasks {
     founding: String,
     shipper: Shipper,
     keeper: Retention,
@@ -97,7 +97,7 @@ struct End {
 
 /// Why a run is over.
 #[derive(PartialEq, Eq)]
-enum Over {
+enum StopCause {
     /// Nobody wants it any more.
     Ended,
     /// The store's options are others now.
@@ -124,7 +124,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             match opened {
                 Ok(archive) => {
                     home = Some(archive.config.exchange().to_owned());
-                    if archive.run(&mut end, &orphaned).await? == Over::Ended {
+                    if archive.run(&mut end, &orphaned).await? == StopCause::Ended {
                         return Ok(());
                     }
                 }
@@ -217,15 +217,15 @@ impl Archive {
         })
     }
 
-    async fn run(mut self, end: &mut End, orphaned: impl Fn() -> bool) -> anyhow::Result<Over> {
+    async fn run(mut self, end: &mut End, orphaned: impl Fn() -> bool) -> anyhow::Result<StopCause> {
         tracing::info!(store = self.store.url(), "Archiving the WAL or binlog whenever this member is primary");
-        let mut over = Over::Ended;
+        let mut over = StopCause::Ended;
         let _restores = restores::Serving::start(&self.source, self.config.exchange());
         while !orphaned() {
             // A backup or a restore that is being made has read its own.
             if !self.maker.is_busy() && last_change(&self.backup) != self.changed {
                 tracing::info!("Reloading the changed repository options");
-                over = Over::Changed;
+                over = StopCause::Changed;
                 break;
             }
             // A tenth is left for the upload: the interval is what may be lost.
@@ -292,7 +292,7 @@ impl Archive {
         if self.serves.as_ref().is_none_or(|serves| serves.founding != id) {
             self.serves = Some(self.begin(&view.name, id, asked).await?);
         }
-        let Some(Serves { shipper, keeper, .. }) = &mut self.serves else { return Ok(()) };
+        let Some(PrimaryTasks { shipper, keeper, .. }) = &mut self.serves else { return Ok(()) };
         let shipped = shipper.round(&serving).await?;
         if shipped.gap {
             keeper.look_again();
@@ -301,17 +301,17 @@ impl Archive {
         Ok(())
     }
 
-    async fn begin(&self, cluster: &str, id: String, now: Timestamp) -> anyhow::Result<Serves> {
+    async fn begin(&self, cluster: &str, id: String, now: Timestamp) -> anyhow::Result<PrimaryTasks> {
         let place = Place::open(&self.store, cluster, &id);
         place.found(&Founding { cluster: cluster.to_owned(), id: id.clone(), engine: self.config.engine, at: now }).await?;
-        let kept = Kept {
+        let kept = RetentionScope {
             store: self.store.clone(),
             cluster: cluster.to_owned(),
             founding: id.clone(),
             keep: self.backup.keep,
             schedule: Schedule::read(self.backup.at.as_deref(), &self.config.cluster).ok(),
         };
-        Ok(Serves { founding: id, shipper: Shipper::new(place, self.data.clone()), keeper: Retention::start(kept) })
+        Ok(PrimaryTasks { founding: id, shipper: Shipper::new(place, self.data.clone()), keeper: Retention::start(kept) })
     }
 
     /// Records a drill that failed before it could do so itself, or was killed.

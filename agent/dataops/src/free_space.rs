@@ -16,7 +16,7 @@ const KEEPS: [u64; 2] = [256 << 20, 1 << 30];
 
 /// Of one volume.
 #[derive(Clone, Debug)]
-pub(crate) struct Room {
+pub(crate) struct SpaceBudget {
     folder: PathBuf,
     /// What stays free for the member that runs there, bytes.
     keeps: u64,
@@ -44,9 +44,9 @@ pub(crate) fn size_of(data: &Path, engine: EngineKind) -> anyhow::Result<u64> {
     Ok(used_bytes(data)?.saturating_sub(log))
 }
 
-// === impl Room ===
+// === impl SpaceBudget ===
 
-impl Room {
+impl SpaceBudget {
     /// Where `copy` is to lie; `runs`: folders in which the member writes meanwhile.
     ///
     /// # Errors
@@ -129,19 +129,19 @@ mod tests {
     #[tokio::test]
     async fn a_copy_ends_when_the_database_beside_it_needs_the_room() {
         let dir = tempfile::tempdir().expect("a directory");
-        let room = Room::of(&dir.path().join("data.base"), &[dir.path()]).expect("measured");
+        let room = SpaceBudget::of(&dir.path().join("data.base"), &[dir.path()]).expect("measured");
         assert!(room.keeps >= KEEPS[0], "the volume is the same");
         assert!(room.see(u64::MAX).expect_err("too much").to_string().contains("reserved for the running member"));
-        let full = Room { keeps: u64::MAX, ..room };
+        let full = SpaceBudget { keeps: u64::MAX, ..room };
         let copied = full.guard(std::future::pending::<anyhow::Result<()>>()).await;
         assert!(copied.expect_err("given up").to_string().contains("copy aborted"));
-        assert_eq!(Room::of(&dir.path().join("data"), &[]).expect("measured").keeps, 0, "nothing runs");
+        assert_eq!(SpaceBudget::of(&dir.path().join("data"), &[]).expect("measured").keeps, 0, "nothing runs");
     }
 
     #[test]
     fn free_space_is_known_after_the_leftover_of_an_interrupted_restore_is_removed() -> anyhow::Result<()> {
         let leftover = tempfile::tempdir()?;
-        let room = Room::of(leftover.path(), &[])?;
+        let room = SpaceBudget::of(leftover.path(), &[])?;
         leftover.close()?;
         room.see(1)
     }

@@ -14,7 +14,7 @@ use regent_supervisor::protocol::{Ask, Job};
 use regent_sys::file::with_suffix;
 use rustix::fs::{FlockOperation, OFlags, flock};
 
-use crate::free_space::Room;
+use crate::free_space::SpaceBudget;
 
 /// Removing what may be a whole database.
 const LONG: Duration = Duration::from_secs(24 * 3600);
@@ -37,7 +37,7 @@ const BETWEEN: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// The folder that the settings name is missing, or cannot be looked at.
-pub(crate) fn place(config: &Config, end: &str) -> anyhow::Result<(PathBuf, Room)> {
+pub(crate) fn place(config: &Config, end: &str) -> anyhow::Result<(PathBuf, SpaceBudget)> {
     let data = &config
         .database
         .as_ref()
@@ -55,7 +55,7 @@ pub(crate) fn place(config: &Config, end: &str) -> anyhow::Result<(PathBuf, Room
             folder.join(format!("{}-{}", config.cluster, config.member.name).replace('/', "-") + end)
         }
     };
-    let room = Room::of(&path, &[data, &config.directory])?;
+    let room = SpaceBudget::of(&path, &[data, &config.directory])?;
     Ok((path, room))
 }
 

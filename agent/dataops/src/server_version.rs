@@ -11,7 +11,7 @@ use regent_node::config::Config;
 
 /// What the members get of the old server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Gets {
+pub(crate) enum TransferMethod {
     /// Its files, as they are.
     Files,
     /// Files where it gives them, else a dump.
@@ -21,7 +21,7 @@ pub(crate) enum Gets {
 }
 
 /// Nothing is said where the old server did not tell its version.
-pub(crate) fn compare(config: &Config, old: &Heritage, gets: Gets) -> Vec<Finding> {
+pub(crate) fn compare(config: &Config, old: &Heritage, gets: TransferMethod) -> Vec<Finding> {
     let Some(supervisor) = config.supervisor.as_ref().filter(|supervisor| !supervisor.command.is_empty()) else {
         return vec![Finding::refuse(
             "the configuration does not specify the server binary",
@@ -48,7 +48,7 @@ fn missing(program: &str, why: &str) -> Finding {
     Finding::refuse(format!("{program} --version: {why}"), "install the server's package, or correct `supervisor.command`")
 }
 
-fn judge(engine: EngineKind, program: &str, said: &str, heritage: &Heritage, gets: Gets) -> Vec<Finding> {
+fn judge(engine: EngineKind, program: &str, said: &str, heritage: &Heritage, gets: TransferMethod) -> Vec<Finding> {
     let verdict = versions::judge(engine, said);
     let refuses = verdict.refuses(true);
     let mut all = Vec::new();
@@ -57,20 +57,24 @@ fn judge(engine: EngineKind, program: &str, said: &str, heritage: &Heritage, get
     }
     let (Some(new), Some(old)) = (Version::of(said), Version::of(&heritage.version)) else { return all };
     let fits = match gets {
-        Gets::Files => !new.outruns(old, engine) && !old.outruns(new, engine),
-        Gets::Copy => new.reads_dump_of(old, engine),
-        Gets::Rows => !old.outruns(new, engine),
+        TransferMethod::Files => !new.outruns(old, engine) && !old.outruns(new, engine),
+        TransferMethod::Copy => new.reads_dump_of(old, engine),
+        TransferMethod::Rows => !old.outruns(new, engine),
     };
     // MySQL alone minds the last number.
     if !fits || (engine == EngineKind::Mysql && new < old) {
         all.push(Finding::refuse(
             format!("the old server is {}, {program} is {}", old.shown(engine), new.shown(engine)),
             match (gets, engine) {
-                (Gets::Copy, EngineKind::Mariadb) | (Gets::Rows, _) => "install the same major version, or a later one",
-                (Gets::Copy, EngineKind::Postgres) if new > old => {
+                (TransferMethod::Copy, EngineKind::Mariadb) | (TransferMethod::Rows, _) => {
+                    "install the same major version, or a later one"
+                }
+                (TransferMethod::Copy, EngineKind::Postgres) if new > old => {
                     "install the same version, or set `logical: true` in `move_in`"
                 }
-                (Gets::Copy, EngineKind::Mysql) => "install the same major version, or the next one with long-term support",
+                (TransferMethod::Copy, EngineKind::Mysql) => {
+                    "install the same major version, or the next one with long-term support"
+                }
                 _ => "install the same version; or upgrade the old server first, as its manual says",
             },
         ));
@@ -93,7 +97,7 @@ mod tests {
     use super::*;
 
     fn refused(engine: EngineKind, said: &str, old: &str) -> bool {
-        judge(engine, "mysqld", said, &of(old), Gets::Files).iter().any(|finding| finding.refuses)
+        judge(engine, "mysqld", said, &of(old), TransferMethod::Files).iter().any(|finding| finding.refuses)
     }
 
     fn of(version: &str) -> Heritage {
@@ -115,12 +119,18 @@ mod tests {
             let all = judge(EngineKind::Mariadb, "mariadbd", said, &of("10.11.14-MariaDB"), gets);
             all.iter().any(|finding| finding.refuses)
         };
-        assert!(!mariadb("mariadbd  Ver 11.8.9-MariaDB", Gets::Copy) && mariadb("mariadbd  Ver 11.8.9-MariaDB", Gets::Files));
-        assert!(mariadb("mariadbd  Ver 10.10.7-MariaDB", Gets::Copy));
+        assert!(
+            !mariadb("mariadbd  Ver 11.8.9-MariaDB", TransferMethod::Copy)
+                && mariadb("mariadbd  Ver 11.8.9-MariaDB", TransferMethod::Files)
+        );
+        assert!(mariadb("mariadbd  Ver 10.10.7-MariaDB", TransferMethod::Copy));
         let mysql = |said: &str, gives_clones| {
             let of_a_dump = vec![Finding::refuse("columns of type FLOAT", "")];
             let old = Heritage { of_a_dump, gives_clones, ..of("8.4.5") };
-            judge(EngineKind::Mysql, "mysqld", said, &old, Gets::Copy).iter().map(|finding| finding.refuses).collect::<Vec<_>>()
+            judge(EngineKind::Mysql, "mysqld", said, &old, TransferMethod::Copy)
+                .iter()
+                .map(|finding| finding.refuses)
+                .collect::<Vec<_>>()
         };
         assert_eq!(mysql("mysqld  Ver 8.4.5", true), Vec::<bool>::new(), "a clone rounds nothing");
         assert_eq!(mysql("mysqld  Ver 8.4.5", false), [false], "it may lack the plugin");

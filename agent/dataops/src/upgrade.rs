@@ -35,7 +35,7 @@ pub struct Args {
     #[arg(long, env = "REGENT_CONFIG")]
     config: PathBuf,
     #[command(flatten)]
-    wish: Wish,
+    wish: UpgradeAction,
     /// Test the upgrade on a copy while the cluster keeps serving. Report incompatibilities and the time needed.
     #[arg(long, requires = "to")]
     rehearse: bool,
@@ -43,7 +43,7 @@ pub struct Args {
 
 #[derive(clap::Args)]
 #[group(required = true, multiple = false)]
-struct Wish {
+struct UpgradeAction {
     /// Upgrade with the binaries in this directory, such as /usr/lib/postgresql/18/bin. Except with --rehearse, Regent must be
     /// stopped on all members.
     #[arg(long, value_name = "DIR")]
@@ -70,13 +70,13 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     );
     crate::command::block_on(async {
         match &args.wish {
-            Wish { to: Some(folder), .. } => {
+            UpgradeAction { to: Some(folder), .. } => {
                 let programs = Programs::find(&config, folder)?;
                 let me = own_id(&config)?;
                 if args.rehearse { rehearse(&config, me, &programs).await } else { upgrade(&config, me, &programs).await }
             }
-            Wish { follow: Some(epoch), .. } => follow(&config, *epoch).await,
-            Wish { done, .. } => crate::restore::end(&config, *done).await,
+            UpgradeAction { follow: Some(epoch), .. } => follow(&config, *epoch).await,
+            UpgradeAction { done, .. } => crate::restore::end(&config, *done).await,
         }
     })
 }

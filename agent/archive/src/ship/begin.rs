@@ -18,7 +18,7 @@ use regent_core::position::Position;
 use super::{Run, Serving, Shipper, unreadable};
 use crate::error::Error;
 use crate::layout::{Began, Piece, Reign};
-use crate::line::up_to;
+use crate::lineage::up_to;
 use crate::place::blocking;
 use crate::tail::{Failed, Tail, known};
 

@@ -9,7 +9,7 @@ use regent_core::position::{Lsn, Position, WalPosition};
 use super::{Begins, Failed, Fresh, failed};
 use crate::files::{segment, settle};
 use crate::layout::Extent;
-use crate::line::up_to;
+use crate::lineage::up_to;
 use crate::wal::Walk;
 
 /// A place in the WAL.

@@ -13,7 +13,7 @@ const SETTLES: SignedDuration = SignedDuration::from_mins(3);
 
 /// What this member has done for the data that the cluster has. Other data begin with a new one: they have no base, whatever was made before.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct BackupSchedule {
     /// One is being made of these data.
     is_begun: bool,
     failures: u32,
@@ -24,9 +24,9 @@ pub(super) struct Pace {
     in_vain: u32,
 }
 
-// === impl Pace ===
+// === impl BackupSchedule ===
 
-impl Pace {
+impl BackupSchedule {
     pub(super) fn begun(&mut self) {
         self.is_begun = true;
     }
@@ -82,15 +82,15 @@ mod tests {
         BackupStatus { archives: true, needs_base: true, ..BackupStatus::default() }
     }
 
-    fn run(pace: &mut Pace, well: bool, at: i64) {
+    fn run(pace: &mut BackupSchedule, well: bool, at: i64) {
         pace.begun();
         pace.ended(well, minute(at));
     }
 
     #[test]
     fn bases_that_do_not_help_are_made_ever_less_often() {
-        let mut pace = Pace::default();
-        let first_due = |pace: &mut Pace, from| (from..).find(|at| pace.is_due(&without_base(), None, minute(*at)));
+        let mut pace = BackupSchedule::default();
+        let first_due = |pace: &mut BackupSchedule, from| (from..).find(|at| pace.is_due(&without_base(), None, minute(*at)));
         assert_eq!(first_due(&mut pace, 0), Some(0));
         run(&mut pace, true, 0);
         assert_eq!(first_due(&mut pace, 0), Some(4));
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_base_that_fails_is_tried_again_after_a_minute_and_at_least_each_hour() {
-        let mut pace = Pace::default();
+        let mut pace = BackupSchedule::default();
         run(&mut pace, false, 0);
         assert!(pace.rests(minute(0)) && !pace.rests(minute(1)));
         (0..40).for_each(|_| run(&mut pace, false, 1));
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn the_end_of_a_base_of_data_that_a_restore_has_replaced_holds_up_no_base_of_the_new_ones() {
         for well in [true, false] {
-            let mut pace = Pace::default();
+            let mut pace = BackupSchedule::default();
             pace.ended(well, minute(0));
             assert!(!pace.rests(minute(0)) && pace.is_due(&without_base(), None, minute(0)));
         }

@@ -16,11 +16,11 @@ use regent_node::config::{Backup, Config};
 use regent_node::state::backup_status;
 use tokio::time::Instant;
 
-use super::backup_schedule::Pace;
+use super::backup_schedule::BackupSchedule;
 use super::drill_schedule::DrillSchedule;
 use super::drills::Drills;
 use super::status::Status;
-use crate::backup::heartbeat::Pulse;
+use crate::backup::heartbeat::HeartbeatMonitor;
 use crate::backup::report;
 
 /// How often it is looked whether one is due.
@@ -37,8 +37,8 @@ pub(super) struct BaseBackups {
     schedule: Option<Schedule>,
     looked: Option<Instant>,
     /// With the instant at which it was begun.
-    running: Option<(Child, Pulse, Timestamp)>,
-    pace: Pace,
+    running: Option<(Child, HeartbeatMonitor, Timestamp)>,
+    pace: BackupSchedule,
     pub(super) drills: Drills,
     /// What runs before this process have left is removed.
     clears: thread::JoinHandle<()>,
@@ -58,7 +58,7 @@ impl BaseBackups {
             schedule: Schedule::read(backup.at.as_deref(), &config.cluster).ok(),
             looked: None,
             running: None,
-            pace: Pace::default(),
+            pace: BackupSchedule::default(),
             drills: Drills::new(drills, source.words(), config.exchange().to_owned()),
         }
     }
@@ -73,7 +73,7 @@ impl BaseBackups {
 
     /// A restore has replaced the data.
     pub(super) fn begins_anew(&mut self) {
-        self.pace = Pace::default();
+        self.pace = BackupSchedule::default();
     }
 
     /// Starts one when it is due, and takes note of its end.
@@ -105,7 +105,7 @@ impl BaseBackups {
         match Command::new(program).arg("backup").args(&self.settings).spawn() {
             Ok(child) => {
                 tracing::info!(asked, "Starting a base backup");
-                self.running = Some((child, Pulse::of(&self.directory), Timestamp::now()));
+                self.running = Some((child, HeartbeatMonitor::of(&self.directory), Timestamp::now()));
                 self.pace.begun();
                 status.doing("taking a base backup");
             }

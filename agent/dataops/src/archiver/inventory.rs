@@ -6,7 +6,7 @@ use regent_archive::catalogue::Base;
 use regent_archive::layout::cluster_and_life;
 use regent_core::backup::BaseStatus;
 
-use super::retention::Kept;
+use super::retention::RetentionScope;
 
 /// Of all lives of a cluster. Instants are ms since 1970.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -31,7 +31,7 @@ pub(super) struct Inventory {
 
 impl Inventory {
     /// Adds what a restore has replaced, or what was taken back.
-    pub(super) fn add(&mut self, founding: &str, catalogue: &Catalogue, kept: &Kept) {
+    pub(super) fn add(&mut self, founding: &str, catalogue: &Catalogue, kept: &RetentionScope) {
         self.take(catalogue, founding);
         // Later ones were taken back.
         if cluster_and_life(founding).1 < cluster_and_life(&kept.founding).1 {
@@ -40,7 +40,7 @@ impl Inventory {
     }
 
     /// Adds the data that the cluster has, after all others.
-    pub(super) fn complete(&mut self, own: &Catalogue, kept: &Kept, now: Timestamp) {
+    pub(super) fn complete(&mut self, own: &Catalogue, kept: &RetentionScope, now: Timestamp) {
         self.take(own, "");
         self.own = without_pending_gaps(spans(own), own.line().last().map(|last| ms(last.complete)));
         self.follows = match (own.newest(), own.line().last()) {
@@ -148,7 +148,7 @@ mod tests {
     fn data_that_a_restore_has_replaced_are_listed_and_do_not_count_as_backups_of_those_that_there_are() {
         let dir = tempfile::tempdir().expect("a directory");
         let store = StoreSettings { store: format!("file://{}", dir.path().display()), ..StoreSettings::default() };
-        let kept = Kept {
+        let kept = RetentionScope {
             store: Store::open(&store).expect("a store"),
             cluster: "shop".to_owned(),
             founding: founding_id(CLUSTER, 1),

@@ -36,7 +36,7 @@ const LOOK_ANYWAY: Duration = Duration::from_secs(10);
 
 /// How often a wish was begun. Not in its own file: the agent may write another wish there in the same moment.
 #[derive(Serialize, Deserialize)]
-struct Begun {
+struct RestoreAttempts {
     /// Of the wish.
     id: u64,
     times: u32,
@@ -52,16 +52,16 @@ struct Running {
 }
 
 /// Files of a folder that were written.
-struct News(Option<pipe::Receiver>);
+struct DirectoryWatch(Option<pipe::Receiver>);
 
 /// Whether one is wanted that has not ended.
 pub(super) fn is_under_way(home: &Path) -> bool {
     home.join(WANTED).exists()
 }
 
-// === impl Begun ===
+// === impl RestoreAttempts ===
 
-impl Begun {
+impl RestoreAttempts {
     /// Counts one more beginning, unless there were enough. Blocks.
     fn again(id: u64, home: &Path) -> anyhow::Result<()> {
         let path = home.join(BEGUN);
@@ -88,7 +88,7 @@ impl Drop for Serving {
 }
 
 async fn serve(words: Vec<OsString>, home: PathBuf) {
-    let news = News::of(&home);
+    let news = DirectoryWatch::of(&home);
     let mut running: Option<Running> = None;
     loop {
         let wanted = RestoreRequest::read(&home);
@@ -131,7 +131,7 @@ fn end(id: u64, good: bool, home: &Path) {
 
 impl Running {
     fn start(wanted: &RestoreRequest, words: &[OsString], home: &Path) -> anyhow::Result<Self> {
-        Begun::again(wanted.id, home)?;
+        RestoreAttempts::again(wanted.id, home)?;
         let args = wanted.args();
         tracing::info!(?args, "Starting a restore");
         let said = create_shared(&home.join(SAID)).with_context(|| format!("cannot write in {}", home.display()))?;
@@ -150,9 +150,9 @@ impl Drop for Running {
     }
 }
 
-// === impl News ===
+// === impl DirectoryWatch ===
 
-impl News {
+impl DirectoryWatch {
     fn of(folder: &Path) -> Self {
         let watch = || -> std::io::Result<pipe::Receiver> {
             let watch = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
@@ -181,14 +181,14 @@ mod tests {
     #[test]
     fn a_wish_whose_process_is_killed_each_time_is_given_up() {
         let home = tempfile::tempdir().expect("a directory");
-        let begins = [7, 7, 7, 7, 8].map(|id| Begun::again(id, home.path()).is_ok());
+        let begins = [7, 7, 7, 7, 8].map(|id| RestoreAttempts::again(id, home.path()).is_ok());
         assert_eq!(begins, [true, true, true, false, true]);
     }
 
     #[tokio::test]
     async fn a_wish_is_seen_at_once() {
         let home = tempfile::tempdir().expect("a directory");
-        let news = News::of(home.path());
+        let news = DirectoryWatch::of(home.path());
         let to = Some(RestoreWish::Before("x --into-file=y".to_owned()));
         let wanted = RestoreRequest { id: 7, to, founding: Some("a --done".to_owned()), dry_run: true, system_id: String::new() };
         assert_eq!(wanted.args(), ["--before=x --into-file=y", "--founding=a --done", "--dry-run"]);

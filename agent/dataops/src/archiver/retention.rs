@@ -31,14 +31,14 @@ const LEAP: Duration = Duration::from_secs(3600);
 
 /// Works while this member stores the log; ends with this.
 pub(super) struct Retention {
-    news: watch::Receiver<News>,
+    news: watch::Receiver<RetentionReport>,
     again: Rc<Notify>,
     task: JoinHandle<()>,
 }
 
 /// What was found out last.
 #[derive(Clone, Debug, Default)]
-pub(super) struct News {
+pub(super) struct RetentionReport {
     /// With the moment at which the reading began.
     pub(super) seen: Option<(Instant, Arc<Inventory>)>,
     /// What is wrong with the store; empty: nothing.
@@ -47,7 +47,7 @@ pub(super) struct News {
 }
 
 /// Whose backups are kept, and how long.
-pub(super) struct Kept {
+pub(super) struct RetentionScope {
     pub(super) store: Store,
     /// The cluster's name, and the founding whose data it has.
     pub(super) cluster: String,
@@ -77,7 +77,7 @@ async fn has_finished(place: &Place, unfinished: &[BaseId]) -> bool {
 }
 
 /// What all lives have, what may go of each, and why some of it stays.
-struct Found {
+struct RetentionScan {
     seen: Inventory,
     expired: Vec<(Place, Expired)>,
     trouble: String,
@@ -96,15 +96,15 @@ fn not_looked_after(error: &Error) -> String {
 
 impl Retention {
     /// Call it within a [`tokio::task::LocalSet`].
-    pub(super) fn start(kept: Kept) -> Self {
-        let (tell, news) = watch::channel(News::default());
+    pub(super) fn start(kept: RetentionScope) -> Self {
+        let (tell, news) = watch::channel(RetentionReport::default());
         let again = Rc::new(Notify::new());
         let task = spawn_local(kept.look_after(tell, Rc::clone(&again)));
         Self { news, again, task }
     }
 
     /// Returns when something new was found out.
-    pub(super) async fn comes(&mut self) -> News {
+    pub(super) async fn comes(&mut self) -> RetentionReport {
         if self.news.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -123,10 +123,10 @@ impl Drop for Retention {
     }
 }
 
-// === impl Kept ===
+// === impl RetentionScope ===
 
-impl Kept {
-    async fn look_after(self, tell: watch::Sender<News>, again: Rc<Notify>) {
+impl RetentionScope {
+    async fn look_after(self, tell: watch::Sender<RetentionReport>, again: Rc<Notify>) {
         let (mut known, begun) = (None, (Timestamp::now(), Instant::now()));
         loop {
             let now = believed(Timestamp::now(), begun.0, begun.1.elapsed());
@@ -143,7 +143,12 @@ impl Kept {
     }
 
     /// Reads the store when something is new there, or from time to time, and removes what is too old. Returns what a person should mend.
-    async fn look(&self, known: &mut Option<CachedCatalog>, tell: &watch::Sender<News>, now: Timestamp) -> Result<String, Error> {
+    async fn look(
+        &self,
+        known: &mut Option<CachedCatalog>,
+        tell: &watch::Sender<RetentionReport>,
+        now: Timestamp,
+    ) -> Result<String, Error> {
         let at = Instant::now();
         let place = Place::open(&self.store, &self.cluster, &self.founding);
         let names = place.base_names().await?;
@@ -155,7 +160,7 @@ impl Kept {
             return Ok(known.trouble.clone());
         }
         let present = Life::read(place, names).await?;
-        let Found { seen, expired, mut trouble } = self.read(&present, now).await?;
+        let RetentionScan { seen, expired, mut trouble } = self.read(&present, now).await?;
         // People need not wait until all is tidy.
         tell.send_modify(|news| news.seen = Some((at, Arc::new(seen))));
         for (place, expired) in &expired {
@@ -171,7 +176,7 @@ impl Kept {
     }
 
     /// Reads one life after the other: this runs beside a server, in little memory.
-    async fn read(&self, present: &Life, now: Timestamp) -> Result<Found, Error> {
+    async fn read(&self, present: &Life, now: Timestamp) -> Result<RetentionScan, Error> {
         let (ended, mut trouble) = match self.ended().await {
             Ok(ended) => (ended, String::new()),
             Err(error) if error.may_pass() => return Err(error),
@@ -189,7 +194,7 @@ impl Kept {
         }
         let gone = present.look(&spans, true, |catalogue| seen.complete(catalogue, self, now)).await?;
         expired.push((present.place.clone(), gone));
-        Ok(Found { seen, expired, trouble })
+        Ok(RetentionScan { seen, expired, trouble })
     }
 
     /// The lives whose data the cluster had before, or had taken in and given back, by their names. Whoever else has its name sees to its own.

@@ -12,7 +12,7 @@ use regent_node::state::backup_status::FILE;
 use tokio::time::Instant;
 
 use super::inventory::{joined, ms};
-use super::retention::News;
+use super::retention::RetentionReport;
 use crate::restore;
 
 /// A base is tried out soon after it was stored, or not at all.
@@ -28,7 +28,7 @@ pub(super) struct Status {
     /// For what was asked of it; and what the processes of ended backups have asked.
     asked: Store,
     others: Requests,
-    store: InStore,
+    store: RepositoryState,
     archived: Option<Timestamp>,
     /// When that was found, by this machine's clock as it is now.
     archived_at: Option<Timestamp>,
@@ -42,7 +42,7 @@ pub(super) struct Status {
 
 /// What was seen of the store since this member stores the log.
 #[derive(Default)]
-struct InStore {
+struct RepositoryState {
     /// When the reading began that is told.
     read: Option<Instant>,
     /// To which instants the present data can be brought, and those that a restore has replaced.
@@ -96,7 +96,7 @@ impl Status {
             log,
             asked: store.clone(),
             others: Requests::default(),
-            store: InStore::default(),
+            store: RepositoryState::default(),
             archived: None,
             archived_at: None,
             serves: false,
@@ -109,7 +109,7 @@ impl Status {
     pub(super) fn rests(&mut self) {
         let BackupStatus { store, doing, stored, stored_ms, .. } = std::mem::take(&mut self.now);
         self.now = BackupStatus { store, doing, stored, stored_ms, ..BackupStatus::default() };
-        (self.store, self.archived, self.archived_at, self.serves) = (InStore::default(), None, None, false);
+        (self.store, self.archived, self.archived_at, self.serves) = (RepositoryState::default(), None, None, false);
     }
 
     /// This member is primary.
@@ -154,8 +154,8 @@ impl Status {
     }
 
     /// Takes what was found out about the store.
-    pub(super) fn look(&mut self, news: News) {
-        let News { seen, trouble, drill } = news;
+    pub(super) fn look(&mut self, news: RetentionReport) {
+        let RetentionReport { seen, trouble, drill } = news;
         (self.store.trouble, self.now.drill) = (trouble, drill);
         // The same may be told again, and the log has grown since.
         if let Some((begun, seen)) = seen.filter(|(begun, _)| self.store.read != Some(*begun)) {

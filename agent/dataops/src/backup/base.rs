@@ -26,7 +26,7 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 use super::heartbeat::Heartbeat;
 use super::start_time::held_at;
-use crate::free_space::Room;
+use crate::free_space::SpaceBudget;
 use crate::scratch;
 use crate::scratch::{clear, remove};
 
@@ -108,7 +108,7 @@ async fn bring(
     server: &TemporaryServer,
     (config, me): (&Config, MemberId),
     donor: &Donor,
-    (scratch, room): (&Path, &Room),
+    (scratch, room): (&Path, &SpaceBudget),
 ) -> anyhow::Result<()> {
     clear(server, scratch).await?;
     let bytes = donor.bytes.unwrap_or_default();
@@ -156,7 +156,7 @@ async fn check_and_store(
 }
 
 /// Tries out what was stored. It is good as it is: that this was not possible is said, and the next one is tried again.
-async fn prove(server: &TemporaryServer, place: &Place, base: &BaseId, room: &Room) -> anyhow::Result<()> {
+async fn prove(server: &TemporaryServer, place: &Place, base: &BaseId, room: &SpaceBudget) -> anyhow::Result<()> {
     if let Err(error) = room.guard(Box::pin(try_out(server))).await {
         tracing::error!(%base, error = format!("{error:#}"), "The backup is stored, but could not be verified");
         return Ok(());
@@ -170,7 +170,7 @@ async fn copy(server: &TemporaryServer, config: &Config, me: MemberId, donor: &D
     if server.engine().donation(Path::new("/")).is_none() {
         return Ok(alone.copy(server.host(), donor).await?);
     }
-    let gift = Gift::prepare(server, config, me).await?;
+    let gift = CopyDonor::prepare(server, config, me).await?;
     let donor = Donor { stream: Some(gift.to.clone()), ..donor.clone() };
     // Who gives knows best why it ended, and the other waits for more.
     let copied = tokio::try_join!(gift.give(), alone.copy(server.host(), &donor));
@@ -180,7 +180,7 @@ async fn copy(server: &TemporaryServer, config: &Config, me: MemberId, donor: &D
 }
 
 /// MariaDB's server serves no copies: a tool beside it does, under a supervisor of its own, for each runs one job at a time.
-struct Gift {
+struct CopyDonor {
     from: TemporaryServer,
     job: Job,
     /// The pipe, as the one knows it who takes the copy.
@@ -208,9 +208,9 @@ fn show_sockets(own: &Path, private: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-// === impl Gift ===
+// === impl CopyDonor ===
 
-impl Gift {
+impl CopyDonor {
     async fn prepare(server: &TemporaryServer, config: &Config, me: MemberId) -> anyhow::Result<Self> {
         let database =
             config.database.as_ref().with_context(|| Reason::WrongMember.tag("a witness has no database to back up"))?;

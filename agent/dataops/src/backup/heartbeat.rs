@@ -22,7 +22,7 @@ pub(crate) struct Heartbeat {
 }
 
 /// What the one that has started it sees.
-pub(crate) struct Pulse {
+pub(crate) struct HeartbeatMonitor {
     file: PathBuf,
     seen: Option<SystemTime>,
     since: Instant,
@@ -71,9 +71,9 @@ impl Heartbeat {
     }
 }
 
-// === impl Pulse ===
+// === impl HeartbeatMonitor ===
 
-impl Pulse {
+impl HeartbeatMonitor {
     pub(crate) fn of(directory: &Path) -> Self {
         let file = directory.join(FILE);
         Self { seen: touched(&file), file, since: Instant::now() }
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn a_backup_that_goes_on_is_not_silent() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (heart, mut pulse) = (Heartbeat::of(dir.path()), Pulse::of(dir.path()));
+        let (heart, mut pulse) = (Heartbeat::of(dir.path()), HeartbeatMonitor::of(dir.path()));
         let second = Duration::from_secs(1);
         pulse.since -= second;
         assert!(pulse.silence() >= second);

@@ -21,7 +21,7 @@ const COMES: Duration = Duration::from_secs(60);
 
 /// What a primary says of a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Told {
+enum PositionCheck {
     /// It held all of it at this instant of its own clock, or within the answer to that question.
     Held(MemberId, Timestamp),
     /// Not yet; or never, where a failover has left some of it out.
@@ -43,24 +43,28 @@ pub(crate) async fn held_at(config: &Config, position: &Position) -> anyhow::Res
     let (began, mut heard, mut first) = (Instant::now(), Instant::now(), None);
     loop {
         let told = ask(&agent, position).await;
-        if told != Told::Nobody {
+        if told != PositionCheck::Nobody {
             heard = Instant::now();
         }
         match (told, first) {
             // Asked after it had said so.
-            (Told::Held(member, at), Some((before, since))) if member == before && at > since => return Ok(at.max(known)),
-            (Told::Held(member, at), Some((before, _))) if member != before => first = Some((member, at)),
-            (Told::Held(member, at), None) => first = Some((member, at)),
-            (Told::Held(..), Some(_)) if began.elapsed() > HOLDS => bail!("the primary's agent reports no fresh server status"),
-            (Told::Lacks, _) if began.elapsed() > HOLDS => bail!(
+            (PositionCheck::Held(member, at), Some((before, since))) if member == before && at > since => {
+                return Ok(at.max(known));
+            }
+            (PositionCheck::Held(member, at), Some((before, _))) if member != before => first = Some((member, at)),
+            (PositionCheck::Held(member, at), None) => first = Some((member, at)),
+            (PositionCheck::Held(..), Some(_)) if began.elapsed() > HOLDS => {
+                bail!("the primary's agent reports no fresh server status")
+            }
+            (PositionCheck::Lacks, _) if began.elapsed() > HOLDS => bail!(
                 "the primary lacks transactions of the copy ({position}): a failover discarded them, so the archive does not \
                  continue from it"
             ),
-            (Told::Silent, _) if began.elapsed() > HOLDS => bail!(
+            (PositionCheck::Silent, _) if began.elapsed() > HOLDS => bail!(
                 "the primary's agent does not report its position, and only its clock can date the backup: its API \
                  (`listen.api`) must be reachable from here"
             ),
-            (Told::Nobody, _) if heard.elapsed() > COMES => return Ok(Timestamp::now().max(known)),
+            (PositionCheck::Nobody, _) if heard.elapsed() > COMES => return Ok(Timestamp::now().max(known)),
             _ => {}
         }
         sleep(AGAIN).await;
@@ -68,12 +72,12 @@ pub(crate) async fn held_at(config: &Config, position: &Position) -> anyhow::Res
 }
 
 /// Only a member's own agent says when it has asked its server.
-async fn ask(agent: &Agent, position: &Position) -> Told {
+async fn ask(agent: &Agent, position: &Position) -> PositionCheck {
     // Who does not answer has not said that there is none.
-    let Ok(view) = agent.cluster().await else { return Told::Silent };
-    let Some(primary) = primary(&view) else { return Told::Nobody };
-    let Ok(agent) = Agent::at(&primary.api_address) else { return Told::Silent };
-    agent.cluster().await.map_or(Told::Silent, |view| told(&view, position, Timestamp::now()))
+    let Ok(view) = agent.cluster().await else { return PositionCheck::Silent };
+    let Some(primary) = primary(&view) else { return PositionCheck::Nobody };
+    let Ok(agent) = Agent::at(&primary.api_address) else { return PositionCheck::Silent };
+    agent.cluster().await.map_or(PositionCheck::Silent, |view| told(&view, position, Timestamp::now()))
 }
 
 /// A server outside, which has no agent, is none.
@@ -81,13 +85,13 @@ fn primary(view: &ClusterView) -> Option<&MemberView> {
     view.members.iter().find(|member| Some(member.id) == view.primary && !member.id.is_outside())
 }
 
-fn told(view: &ClusterView, position: &Position, now: Timestamp) -> Told {
-    let Some(primary) = primary(view) else { return Told::Nobody };
+fn told(view: &ClusterView, position: &Position, now: Timestamp) -> PositionCheck {
+    let Some(primary) = primary(view) else { return PositionCheck::Nobody };
     match &primary.held {
-        None => Told::Silent,
-        Some(held) if !has(held, position) => Told::Lacks,
+        None => PositionCheck::Silent,
+        Some(held) if !has(held, position) => PositionCheck::Lacks,
         // An older agent does not tell when.
-        Some(_) => Told::Held(primary.id, primary.held_ms.and_then(instant).unwrap_or(now)),
+        Some(_) => PositionCheck::Held(primary.id, primary.held_ms.and_then(instant).unwrap_or(now)),
     }
 }
 
@@ -108,10 +112,10 @@ mod tests {
         let copy = at("0-2-110");
         // A primary that was copied itself does not name who wrote before.
         let held = view(Some("0-3-115"), Some(40_000));
-        assert_eq!(told(&held, &copy, now), Told::Held(MemberId(1), Timestamp::from_second(40).expect("an instant")));
-        assert_eq!(told(&view(Some("0-3-115"), None), &copy, now), Told::Held(MemberId(1), now));
-        assert_eq!(told(&view(Some("0-3-109"), Some(40_000)), &copy, now), Told::Lacks);
-        assert_eq!(told(&view(None, None), &copy, now), Told::Silent, "it may write on");
-        assert_eq!(told(&ClusterView { primary: None, ..held }, &copy, now), Told::Nobody);
+        assert_eq!(told(&held, &copy, now), PositionCheck::Held(MemberId(1), Timestamp::from_second(40).expect("an instant")));
+        assert_eq!(told(&view(Some("0-3-115"), None), &copy, now), PositionCheck::Held(MemberId(1), now));
+        assert_eq!(told(&view(Some("0-3-109"), Some(40_000)), &copy, now), PositionCheck::Lacks);
+        assert_eq!(told(&view(None, None), &copy, now), PositionCheck::Silent, "it may write on");
+        assert_eq!(told(&ClusterView { primary: None, ..held }, &copy, now), PositionCheck::Nobody);
     }
 }

@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use data_dir::Place;
+use data_dir::DataDirFacts;
 use journal::{Journal, Step};
 use old_server::OldServer;
 use regent_core::{EngineKind, MemberId, Reason};
@@ -35,7 +35,7 @@ use regent_node::server::temporary::TemporaryServer;
 use report::Report;
 
 use crate::server_version;
-use crate::server_version::Gets;
+use crate::server_version::TransferMethod;
 
 // Arguments of `regent adopt`.
 #[derive(Clone, clap::Args)]
@@ -136,7 +136,7 @@ fn in_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Resul
 fn examine(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Result<Option<Journal>> {
     let from = args.from.clone().unwrap_or_else(|| database.data_dir.clone());
     let from = from.canonicalize().with_context(|| format!("{}: specify the old data directory with --from", from.display()))?;
-    let place = Place::look(config, database, &from)?;
+    let place = DataDirFacts::look(config, database, &from)?;
     let mut findings = place.judge();
     let server = old_server::find(&from);
     let old = match &server {
@@ -148,7 +148,7 @@ fn examine(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Re
     };
     findings.extend(old.findings.clone());
     findings.extend(server.as_ref().and_then(|server| server.confinement(&database.data_dir)));
-    findings.extend(server_version::compare(config, &old.heritage, Gets::Files));
+    findings.extend(server_version::compare(config, &old.heritage, TransferMethod::Files));
     findings.extend(data_dir::settings_file(database, &old.heritage));
     let (doors, found) = rules::take(config, database, old.heritage.rules.as_ref(), args.source.is_pod());
     findings.extend(found);

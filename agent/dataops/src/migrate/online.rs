@@ -11,7 +11,7 @@ use regent_node::external::ExternalPrimary;
 use serde::Serialize;
 
 use crate::server_version;
-use crate::server_version::Gets;
+use crate::server_version::TransferMethod;
 
 /// Longer than the command takes.
 const LIVES: Duration = Duration::from_secs(24 * 3600);
@@ -59,8 +59,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let place = known.reach(&*engine)?;
     let cannot = || format!("{} does not support this kind of migration", config.engine);
     let (Examined { mut findings, holds, heritage }, gets) = match move_in.logical {
-        true => (runtime.block_on(engine.logical(&place, "").with_context(cannot)?.examine())?, Gets::Rows),
-        false => (runtime.block_on(engine.outside(&place).with_context(cannot)?.examine(&members))?, Gets::Copy),
+        true => (runtime.block_on(engine.logical(&place, "").with_context(cannot)?.examine())?, TransferMethod::Rows),
+        false => (runtime.block_on(engine.outside(&place).with_context(cannot)?.examine(&members))?, TransferMethod::Copy),
     };
     // The agent's container in a pod has no server. The member that copies looks.
     if !args.source.is_pod() {

@@ -19,7 +19,7 @@ use super::plan::RestorePlan;
 use super::rollback::BEFORE;
 use super::target::{Target, check_program, see_room};
 use crate::backup::base::modest;
-use crate::free_space::Room;
+use crate::free_space::SpaceBudget;
 use crate::scratch::{clear, sweep};
 
 const READY: &str = ".restored";
@@ -60,7 +60,7 @@ pub(super) async fn make(
     see_fit(config)?;
     let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
     let ready = ready_place(data);
-    let room = Room::of(&ready, &[data])?;
+    let room = SpaceBudget::of(&ready, &[data])?;
     if dry_run {
         see_room(&room, choice)?;
         check_program(config, &choice.base.manifest.server_version)?;

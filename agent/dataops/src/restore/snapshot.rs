@@ -6,17 +6,17 @@
 //!
 //! An interrupted bootstrap resumes, because the volume belongs to this cluster alone.
 
-mod begun;
+mod journal;
 mod renew;
-mod room;
+mod space_check;
 
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use begun::Begun;
 use jiff::SignedDuration;
+use journal::SnapshotJournal;
 use regent_archive::catalogue::Base;
 use regent_archive::restore::judge;
 use regent_archive::{BaseId, Manifest, Place, Store, replay as log_files};
@@ -143,7 +143,7 @@ async fn found(args: &Args) -> anyhow::Result<()> {
         !pod::is_member()?,
         "the agent's directory on this volume still belongs to the snapshot's source cluster: it was not reset"
     );
-    let Some(begun) = Begun::with(data, &config.directory, &args.id)? else {
+    let Some(begun) = SnapshotJournal::with(data, &config.directory, &args.id)? else {
         println!("The cluster is already bootstrapped from the snapshot.");
         return snapshot_marks::end(data);
     };
@@ -175,7 +175,7 @@ async fn fill(
     args: &Args,
     config: &Config,
     server: &TemporaryServer,
-    mut begun: Begun,
+    mut begun: SnapshotJournal,
     made: &Secret,
 ) -> anyhow::Result<Position> {
     let (data, _) = place(config)?;
@@ -202,7 +202,7 @@ async fn fill(
     let teller = ProgressReport::new("downloading the log");
     let folder = with_suffix(data, ".log");
     remove(&folder)?;
-    room::see(data, plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum())?;
+    space_check::see(data, plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum())?;
     let log = place.fetch_log(&plan, &folder, &|progress| teller.tell(progress)).await?;
     teller.done(&format!("files: {}", log.files.len()));
     begun.aim(&config.directory, &log.reaches)?;

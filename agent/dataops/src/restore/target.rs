@@ -19,7 +19,7 @@ use super::replay::{self, Interrupted, Restored};
 use super::rollback::{RollbackData, remove};
 use super::tablespace_mapping::Mapping;
 use super::{Args, drill, rollback, tablespace_mapping};
-use crate::free_space::Room;
+use crate::free_space::SpaceBudget;
 use crate::progress::ProgressReport;
 
 /// Small requests.
@@ -36,7 +36,7 @@ pub(super) struct Target {
     /// What is set aside for it.
     aside: Option<RollbackData>,
     /// Where a database serves beside it.
-    room: Option<Room>,
+    room: Option<SpaceBudget>,
     hold_events: bool,
     mappings: Vec<Mapping>,
 }
@@ -77,7 +77,7 @@ pub(super) async fn examine(config: &Config, choice: &RestorePlan, args: &Args) 
         );
         None
     };
-    see_room(&Room::of(&data, &[])?, choice)?;
+    see_room(&SpaceBudget::of(&data, &[])?, choice)?;
     let (hold_events, mappings) = (args.hold_events, args.tablespace_mapping.clone());
     ensure!(mappings.is_empty() || config.engine == EngineKind::Postgres, "--tablespace-mapping is for PostgreSQL only");
     tablespace_mapping::check(&mappings)?;
@@ -85,7 +85,7 @@ pub(super) async fn examine(config: &Config, choice: &RestorePlan, args: &Args) 
 }
 
 /// Refuses a volume without room for the database that is restored.
-pub(super) fn see_room(room: &Room, choice: &RestorePlan) -> anyhow::Result<()> {
+pub(super) fn see_room(room: &SpaceBudget, choice: &RestorePlan) -> anyhow::Result<()> {
     room.see(choice.base.manifest.bytes + choice.log() + SPARE)
 }
 
@@ -93,7 +93,7 @@ pub(super) fn see_room(room: &Room, choice: &RestorePlan) -> anyhow::Result<()> 
 
 impl Target {
     /// A directory that nobody else uses, while the member's own database serves.
-    pub(super) fn scratch(data: &Path, room: Room) -> Self {
+    pub(super) fn scratch(data: &Path, room: SpaceBudget) -> Self {
         Self {
             data: data.to_owned(),
             log: with_suffix(data, ".log"),

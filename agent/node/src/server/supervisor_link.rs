@@ -41,7 +41,7 @@ const READ_CHUNK: usize = 16 << 10;
 /// The way to the supervisor. Cheap to clone; the task behind it ends with the last clone.
 #[derive(Clone, Debug)]
 pub struct SupervisorLink {
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<QueuedRequest>,
     progress: watch::Sender<Progress>,
 }
 
@@ -90,7 +90,7 @@ pub enum LinkError {
 
 /// A request on its way to the task.
 #[derive(Debug)]
-struct Order {
+struct QueuedRequest {
     what: Ask,
     answer: oneshot::Sender<Result<Done, LinkError>>,
 }
@@ -98,7 +98,7 @@ struct Order {
 /// The task's state.
 struct Task {
     path: PathBuf,
-    orders: mpsc::Receiver<Order>,
+    orders: mpsc::Receiver<QueuedRequest>,
     events: mpsc::Sender<LinkEvent>,
     next_id: u64,
     asked_to_exit: bool,
@@ -139,7 +139,7 @@ impl SupervisorLink {
     pub async fn ask(&self, what: Ask, limit: Duration) -> Result<Done, LinkError> {
         let deadline = Instant::now() + limit;
         let (answer, reply) = oneshot::channel();
-        match timeout_at(deadline, self.orders.send(Order { what, answer })).await {
+        match timeout_at(deadline, self.orders.send(QueuedRequest { what, answer })).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) | Err(_) => return Err(LinkError::NotConnected),
         }
@@ -252,7 +252,7 @@ impl Task {
             tokio::select! {
                             read = connection.read() => if let Err(why) = read { return End::Broken(why) },
                             order = self.orders.recv() => {
-                                let Some(Order { what, answer }) = order else { return End::Unneeded };
+                                let Some(QueuedRequest { what, answer }) = order else { return End::Unneeded };
                                 self.asked_to_exit = matches!(what, Ask::Exit);
             let id = self.next_id;
                                 self.next_id += 1;

@@ -58,7 +58,7 @@ const LINES: usize = 40;
 pub struct TemporaryServer {
     engine: Arc<dyn DatabaseEngine>,
     host: Isolated,
-    news: watch::Receiver<News>,
+    news: watch::Receiver<SupervisorStatus>,
     /// The number of the server's run.
     run: AtomicU64,
     supervisor: Supervisor,
@@ -74,7 +74,7 @@ struct Supervisor {
 
 /// What the supervisor has told.
 #[derive(Clone, Debug, Default)]
-struct News {
+struct SupervisorStatus {
     connected: bool,
     ended: Option<Exited>,
 }
@@ -121,7 +121,7 @@ impl TemporaryServer {
         command.arg("--").args(&supervisor.command);
         let mut supervisor = Supervisor::start(command, run_dir)?;
         let (link, mut events) = SupervisorLink::connect(&socket);
-        let (tell, news) = watch::channel(News::default());
+        let (tell, news) = watch::channel(SupervisorStatus::default());
         tokio::spawn(async move {
             while let Some(event) = events.recv().await {
                 tell.send_modify(|news| match event {
@@ -308,7 +308,7 @@ impl Supervisor {
         Ok(Self { child, run_dir, said })
     }
 
-    async fn wait_for(&mut self, mut news: watch::Receiver<News>) -> anyhow::Result<()> {
+    async fn wait_for(&mut self, mut news: watch::Receiver<SupervisorStatus>) -> anyhow::Result<()> {
         let until = Instant::now() + SUPERVISOR;
         while !news.borrow_and_update().connected {
             if let Some(status) = self.child.try_wait()? {

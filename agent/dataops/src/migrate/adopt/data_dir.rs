@@ -34,7 +34,7 @@ const OTHERS: [(&str, &str, &str); 5] = [
 
 /// What was found.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Place {
+pub(super) struct DataDirFacts {
     pub(super) from: PathBuf,
     pub(super) to: PathBuf,
     wanted: Option<EngineKind>,
@@ -56,9 +56,9 @@ pub(super) struct Place {
     free: u64,
 }
 
-// === impl Place ===
+// === impl DataDirFacts ===
 
-impl Place {
+impl DataDirFacts {
     pub(super) fn look(config: &Config, database: &Database, from: &Path) -> anyhow::Result<Self> {
         let (to, meta) = (database.data_dir.clone(), fs::metadata(from)?);
         let device = |path: &Path| fs::metadata(path).ok().map(|meta| meta.dev());
@@ -296,13 +296,21 @@ fn may_write(dir: &Path, uid: u32, gid: u32) -> bool {
 mod tests {
     use super::*;
 
-    fn good() -> Place {
+    fn good() -> DataDirFacts {
         let (wanted, holds) = (Some(EngineKind::Postgres), Some(EngineKind::Postgres));
-        Place { from: "/old".into(), to: "/new".into(), wanted, holds, is_founder: true, free: 1, ..Place::default() }
+        DataDirFacts {
+            from: "/old".into(),
+            to: "/new".into(),
+            wanted,
+            holds,
+            is_founder: true,
+            free: 1,
+            ..DataDirFacts::default()
+        }
     }
 
     /// Exactly this is refused, with a remedy.
-    fn says(place: &Place, words: &str) {
+    fn says(place: &DataDirFacts, words: &str) {
         let all = place.judge();
         assert!(all.len() == 1 && all[0].refuses && all[0].what.contains(words) && !all[0].remedy.is_empty(), "{all:?}");
     }
@@ -314,8 +322,8 @@ mod tests {
 
     #[test]
     fn the_directory_must_be_one_of_the_engine() {
-        says(&Place { holds: None, ..good() }, "holds no postgres database");
-        says(&Place { holds: Some(EngineKind::Mysql), ..good() }, "a mysql database");
+        says(&DataDirFacts { holds: None, ..good() }, "holds no postgres database");
+        says(&DataDirFacts { holds: Some(EngineKind::Mysql), ..good() }, "a mysql database");
     }
 
     #[test]
@@ -327,16 +335,16 @@ mod tests {
             ("patroni.dynamic.json", "Patroni"),
             (".regent-cluster", "a Regent cluster"),
         ] {
-            says(&Place { others: vec![file], ..good() }, words);
+            says(&DataDirFacts { others: vec![file], ..good() }, words);
         }
     }
 
     #[test]
     fn a_place_that_renaming_cannot_reach_is_refused() {
-        says(&Place { is_mount_point: true, ..good() }, "root of a volume");
-        says(&Place { is_other_volume: true, ..good() }, "another volume");
-        says(&Place { is_taken: true, ..good() }, "not empty");
-        says(&Place { closed_parent: Some("/var/lib".into()), ..good() }, "/var/lib");
+        says(&DataDirFacts { is_mount_point: true, ..good() }, "root of a volume");
+        says(&DataDirFacts { is_other_volume: true, ..good() }, "another volume");
+        says(&DataDirFacts { is_taken: true, ..good() }, "not empty");
+        says(&DataDirFacts { closed_parent: Some("/var/lib".into()), ..good() }, "/var/lib");
     }
 
     #[test]
@@ -347,7 +355,7 @@ mod tests {
             fs::create_dir_all(root.join(name).parent().unwrap()).unwrap();
             fs::write(root.join(name), "").unwrap();
         }
-        let inner = Place { from: root.into(), to: data.clone(), is_mount_point: true, ..good() };
+        let inner = DataDirFacts { from: root.into(), to: data.clone(), is_mount_point: true, ..good() };
         assert_eq!(inner.judge(), []);
         for _ in 0..2 {
             pour(root, &data).unwrap();
@@ -362,8 +370,8 @@ mod tests {
 
     #[test]
     fn a_member_that_belongs_elsewhere_is_refused() {
-        says(&Place { has_agent: true, ..good() }, "belongs to a cluster already");
-        says(&Place { is_founder: false, ..good() }, "joins an existing cluster");
+        says(&DataDirFacts { has_agent: true, ..good() }, "belongs to a cluster already");
+        says(&DataDirFacts { is_founder: false, ..good() }, "joins an existing cluster");
     }
 
     #[test]
@@ -375,7 +383,7 @@ mod tests {
         let mut links = links(dir.path());
         links.sort();
         assert_eq!(links, ["other", "shop/t.isl"]);
-        says(&Place { links, ..good() }, "shop/t.isl");
+        says(&DataDirFacts { links, ..good() }, "shop/t.isl");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use regent_node::config::Config;
 use regent_sys::file::write_private;
 use serde::{Deserialize, Serialize};
 
-use super::rules::Doors;
+use super::rules::ClientAuthFiles;
 
 const FILE: &str = "adoption.json";
 
@@ -46,15 +46,15 @@ pub(super) struct Journal {
     pub(super) old: Heritage,
     /// People's own rules for clients, as they are written for all members.
     #[serde(default)]
-    pub(super) doors: Doors,
+    pub(super) doors: ClientAuthFiles,
     /// Files of the data directory that Regent overwrites, as they were.
-    pub(super) kept: BTreeMap<String, Option<Kept>>,
+    pub(super) kept: BTreeMap<String, Option<SavedFile>>,
 }
 
 /// What a file held. People's comments may be in another character set than the server's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub(super) enum Kept {
+pub(super) enum SavedFile {
     Text(String),
     Bytes(Vec<u8>),
 }
@@ -70,7 +70,7 @@ impl Journal {
             to,
             unit,
             old,
-            doors: Doors::default(),
+            doors: ClientAuthFiles::default(),
             kept: BTreeMap::new(),
         }
     }
@@ -116,7 +116,7 @@ impl Journal {
         for name in WRITTEN_ANEW {
             let path = self.from.join(name);
             let text = match fs::read(&path) {
-                Ok(bytes) => Some(Kept::from(bytes)),
+                Ok(bytes) => Some(SavedFile::from(bytes)),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                 Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
             };
@@ -131,15 +131,15 @@ impl Journal {
     }
 }
 
-// === impl Kept ===
+// === impl SavedFile ===
 
-impl From<Vec<u8>> for Kept {
+impl From<Vec<u8>> for SavedFile {
     fn from(bytes: Vec<u8>) -> Self {
         String::from_utf8(bytes).map_or_else(|error| Self::Bytes(error.into_bytes()), Self::Text)
     }
 }
 
-impl AsRef<[u8]> for Kept {
+impl AsRef<[u8]> for SavedFile {
     fn as_ref(&self) -> &[u8] {
         match self {
             Self::Text(text) => text.as_bytes(),
@@ -177,15 +177,15 @@ mod tests {
             to: "/d/data".into(),
             unit: None,
             old: Heritage::default(),
-            doors: Doors::default(),
+            doors: ClientAuthFiles::default(),
             kept: BTreeMap::new(),
         };
         journal.keep_files(EngineKind::Postgres).unwrap();
         journal.reach(Step::Stopped, agent.path()).unwrap();
         let read = Journal::read(agent.path()).unwrap().unwrap();
         assert_eq!(read.step, Step::Stopped);
-        assert_eq!(read.kept["pg_hba.conf"], Some(Kept::Text("local all all peer\n".to_owned())));
-        assert_eq!(read.kept["postgresql.conf"], Some(Kept::Bytes(latin1.to_vec())));
+        assert_eq!(read.kept["pg_hba.conf"], Some(SavedFile::Text("local all all peer\n".to_owned())));
+        assert_eq!(read.kept["postgresql.conf"], Some(SavedFile::Bytes(latin1.to_vec())));
         assert_eq!(read.kept["pg_ident.conf"], None);
         assert!(Journal::read(old.path()).unwrap().is_none());
     }

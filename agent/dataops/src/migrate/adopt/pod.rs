@@ -20,7 +20,7 @@ use regent_node::pod::existing_data;
 use regent_node::{disk_reserve, logs, pod};
 
 use super::journal::{Journal, Step};
-use super::restart_source::OnceMore;
+use super::restart_source::InspectionServer;
 use super::{AdoptArgs, data_dir, examine, go_on, in_runtime, mounted, old_server, replica, undo};
 
 /// Stands in the old place while the data are elsewhere: an image begins with an empty database where there is nothing.
@@ -131,7 +131,7 @@ fn begin(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
         return Ok(None);
     }
     println!("Found a database in {}: starting its server to inspect it.", data.display());
-    let mut old = OnceMore::start(config, &data)?;
+    let mut old = InspectionServer::start(config, &data)?;
     let (login, password_file) = old.login(config, &data)?;
     let asked = AdoptArgs {
         source: args.source.clone(),
@@ -156,7 +156,7 @@ fn set_aside(config: &Config, data: &Path) -> anyhow::Result<()> {
     in_runtime(pod::await_inherited())?;
     let adopted = in_runtime(pod::adopted_held())?;
     println!("Found a database in {}: starting its server to read its position.", data.display());
-    let mut old = OnceMore::start(config, data)?;
+    let mut old = InspectionServer::start(config, data)?;
     let (login, password) = old.login(config, data)?;
     let server = old_server::find(data).context("the old server has exited")?;
     let held = server.ask(config.engine, Some(&login), password.as_deref())?.heritage.held;
@@ -190,7 +190,7 @@ fn set_aside(config: &Config, data: &Path) -> anyhow::Result<()> {
 /// An adoption that was interrupted right at its beginning may have left a server that was killed.
 fn stop_in_order(config: &Config, journal: &Journal) -> anyhow::Result<()> {
     if journal.step == Step::Begun && data_dir::not_clean(&journal.from, config.engine, &journal.old.log_index).is_some() {
-        OnceMore::start(config, &journal.from)?.login(config, &journal.from)?;
+        InspectionServer::start(config, &journal.from)?.login(config, &journal.from)?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use regent_node::config::Config;
 use regent_node::config::source::Source;
 use serde::Serialize;
 
-use super::data_dir::Place;
+use super::data_dir::DataDirFacts;
 use super::journal::Journal;
 use super::old_server::OldServer;
 
@@ -45,7 +45,7 @@ pub(super) struct Report<'a> {
 impl<'a> Report<'a> {
     pub(super) fn new(
         engine: EngineKind,
-        place: &'a Place,
+        place: &'a DataDirFacts,
         server: Option<&'a OldServer>,
         old: &'a Examined,
         findings: &'a [Finding],

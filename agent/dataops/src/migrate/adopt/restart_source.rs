@@ -28,7 +28,7 @@ const SAY_AGAIN: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A server that runs for questions alone. Dropped, it is stopped in order.
-pub(super) struct OnceMore {
+pub(super) struct InspectionServer {
     child: Child,
     folder: PathBuf,
     engine: EngineKind,
@@ -52,9 +52,9 @@ fn pid_file(options: &str, host: &str) -> String {
     given.map_or_else(|| format!("{}.pid", last("log-basename").unwrap_or(host)), str::to_owned)
 }
 
-// === impl OnceMore ===
+// === impl InspectionServer ===
 
-impl OnceMore {
+impl InspectionServer {
     pub(super) fn start(config: &Config, data: &Path) -> anyhow::Result<Self> {
         let database = config.database.as_ref().context("a witness has no database")?;
         let words = command_of(config)?;
@@ -167,7 +167,7 @@ impl OnceMore {
     }
 }
 
-impl Drop for OnceMore {
+impl Drop for InspectionServer {
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
             // PostgreSQL would wait for its clients to leave.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 /// What is written for it, if anything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Doors {
+pub(super) struct ClientAuthFiles {
     /// For `database.client_rules_file`.
     pub(super) rules: Option<String>,
     /// For `database.client_maps_file`.
@@ -30,7 +30,12 @@ const BY_PASSWORD: &str = "host all all all md5";
 const HEAD: &str = "# Written by `regent adopt`: the old server's rules for clients. The same on all members.\n";
 
 /// What becomes of `old`: rules that say more than that people have passwords.
-pub(super) fn take(config: &Config, database: &Database, old: Option<&ClientRules>, is_pod: bool) -> (Doors, Vec<Finding>) {
+pub(super) fn take(
+    config: &Config,
+    database: &Database,
+    old: Option<&ClientRules>,
+    is_pod: bool,
+) -> (ClientAuthFiles, Vec<Finding>) {
     let (mut doors, findings) = inherited(config, database, old, is_pod);
     // A member lets no client in while a file that the settings name is missing.
     let defaults =
@@ -43,8 +48,8 @@ pub(super) fn take(config: &Config, database: &Database, old: Option<&ClientRule
     (doors, findings)
 }
 
-fn inherited(config: &Config, database: &Database, old: Option<&ClientRules>, is_pod: bool) -> (Doors, Vec<Finding>) {
-    let (mut doors, mut findings) = (Doors::default(), Vec::new());
+fn inherited(config: &Config, database: &Database, old: Option<&ClientRules>, is_pod: bool) -> (ClientAuthFiles, Vec<Finding>) {
+    let (mut doors, mut findings) = (ClientAuthFiles::default(), Vec::new());
     let Some(old) = old else { return (doors, findings) };
     let Some(file) = &database.client_rules_file else {
         if database.client_rules.is_none() {
@@ -126,9 +131,9 @@ fn in_full(address: IpAddr) -> String {
     format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 })
 }
 
-// === impl Doors ===
+// === impl ClientAuthFiles ===
 
-impl Doors {
+impl ClientAuthFiles {
     /// May be repeated.
     pub(super) fn write(&self, database: &Database) -> anyhow::Result<()> {
         for (file, text) in self.files(database) {
@@ -163,7 +168,7 @@ mod tests {
         serde_saphyr::from_str(&text).unwrap()
     }
 
-    fn taken(more: &str, rules: &str, maps: &str) -> (Doors, Vec<Finding>) {
+    fn taken(more: &str, rules: &str, maps: &str) -> (ClientAuthFiles, Vec<Finding>) {
         let config = config(more);
         let old = ClientRules { rules: rules.to_owned(), maps: maps.to_owned() };
         take(&config, config.database.as_ref().unwrap(), Some(&old), false)
@@ -209,7 +214,7 @@ mod tests {
     fn without_a_file_they_are_refused_with_the_line_to_add() {
         let refused = |more: &str, words: &str| {
             let (doors, findings) = taken(more, "host all all all ldap ldapserver=l\n", "x a b\n");
-            assert!(doors == Doors::default() || doors.maps.is_none());
+            assert!(doors == ClientAuthFiles::default() || doors.maps.is_none());
             assert!(findings.len() == 1 && findings[0].refuses && findings[0].remedy.contains(words), "{findings:?}");
         };
         refused("", "client_rules_file:");

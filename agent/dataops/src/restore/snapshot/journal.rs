@@ -23,7 +23,7 @@ const LOCK: &str = ".supervisor.lock";
 
 /// One that has begun.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Begun {
+pub(super) struct SnapshotJournal {
     /// What the volume said of itself.
     pub(super) mark: Mark,
     /// Nothing lies beside the data that the other cluster's member had begun or kept.
@@ -32,9 +32,9 @@ pub(super) struct Begun {
     pub(super) goal: Option<Position>,
 }
 
-// === impl Begun ===
+// === impl SnapshotJournal ===
 
-impl Begun {
+impl SnapshotJournal {
     /// Begins, or goes on; `None`: it has come to its end. The volume is a copy by snapshot `id`.
     ///
     /// # Errors
@@ -112,15 +112,15 @@ mod tests {
         for name in FILES {
             fs::write(data.join(name), mark).expect("written");
         }
-        let begun = Begun::with(&data, &home, "a").expect("begun").expect("not finished");
+        let begun = SnapshotJournal::with(&data, &home, "a").expect("begun").expect("not finished");
         assert_eq!(begun.mark.cluster, "shop");
         assert!(!dir.path().join("data.life-0").exists() && data.exists());
         // It has made this; then it is killed.
         fs::create_dir(dir.path().join("data.log")).expect("made");
-        assert_eq!(Begun::with(&data, &home, "a").expect("goes on"), Some(begun));
+        assert_eq!(SnapshotJournal::with(&data, &home, "a").expect("goes on"), Some(begun));
         assert!(dir.path().join("data.log").exists());
         fs::remove_file(dir.path().join("data.unfinished")).expect("finished");
-        assert_eq!(Begun::with(&data, &home, "a").expect("finished"), None);
-        assert!(Begun::with(&data, &home, "b").is_err(), "another snapshot's volume");
+        assert_eq!(SnapshotJournal::with(&data, &home, "a").expect("finished"), None);
+        assert!(SnapshotJournal::with(&data, &home, "b").is_err(), "another snapshot's volume");
     }
 }
