@@ -1,5 +1,4 @@
-//! What somebody gets wrong, told by the program itself: one line that names the thing and the remedy, exit status 1, and
-//! nothing of the database is touched.
+//! Invalid input gives one line with the cause and the remedy, exits with status 1, and leaves the database untouched.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! What `regent restore` refuses, at once and in one line, with the remedy; and what it says that it would do. Nothing is changed.
+//! Refusals and dry runs of `regent restore`. A refusal is immediate, names the remedy and changes nothing.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

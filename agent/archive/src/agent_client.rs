@@ -1,4 +1,4 @@
-//! What the agent beside knows of the cluster, by its API.
+//! Client for the local agent's API, which reports the cluster state.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;

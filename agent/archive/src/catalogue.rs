@@ -1,4 +1,4 @@
-//! What is in the store, and to which instants a database can be brought with it. Pure.
+//! The catalog of a backup repository, and the points in time that it can restore. Pure.
 //!
 //! ```text
 //!   base A ├──────────────────────────────────┤ a span: the log goes on from the base without a hole

@@ -1,4 +1,4 @@
-//! What can go wrong, in words for whoever reads the log at night.
+//! Errors of backups and restores.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,6 @@
-//! The server's log files, put together again from pieces, and cut where the wish ends. Blocks.
+//! Reassembles WAL or binlog files from archived pieces, and cuts them at the recovery target. Blocks.
 //!
-//! What is left is exactly what is to be applied: a binary log ends behind the last transaction that is wanted, WAL has zeros behind it.
+//! The result is exactly what must be replayed: a binlog ends after the last wanted transaction, and WAL is zeroed after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};

@@ -1,4 +1,4 @@
-//! What lies in the store, and under which names. Pure.
+//! The objects in a backup repository and their names. Pure.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Backups: a store, what lies in it, the log as it is written, and the way back.
+//! Backups: the repository, base backups, continuous WAL or binlog archiving, and restore planning.
 //!
 //! ```text
 //!  <url>/<cluster>/<founding id>/founding.json              whose history this is
@@ -9,7 +9,7 @@
 //!                               /drills/<time>.json         the outcome of a restore drill
 //! ```
 //!
-//! No name is ever written twice: founding and epoch are part of it, and the lease gives each epoch one writer.
+//! No object name is written twice: it contains the backup history ID and the epoch, and the lease gives each epoch one writer.
 
 mod agent_client;
 mod binlog;

@@ -1,7 +1,7 @@
-//! How positions stand to each other on the one line of what counted. Pure.
+//! Compares positions within one lineage: the transactions that survived every failover. Pure.
 //!
-//! A server of MariaDB does not know all of it: a copy remembers the newest transaction of each domain, and who had written before. On one
-//! line numbers say the rest.
+//! A MariaDB position is incomplete: a clone remembers the newest transaction of each domain. Within one lineage, sequence
+//! numbers imply the rest.
 //!
 //! ```text
 //!   the line        0-1-1 … 0-1-104 │ 0-2-105 … 0-2-110 │ 0-3-111 …

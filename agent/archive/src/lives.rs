@@ -1,4 +1,4 @@
-//! Whose backups a wish is fulfilled with, where a store has more than one history under a cluster's name. Pure.
+//! Selects the backup history for a recovery target when a repository has several under one cluster name. Pure.
 //!
 //! ```text
 //!   shop/4f0c…     the first life of a cluster  ├──────────────┤ restored in place     ├ taken back: these data count again ─►
@@ -6,8 +6,8 @@
 //!   shop/91ab…     another cluster of that name: a rehearsal, or one that was lost
 //! ```
 //!
-//! The newest is not always the one that counts, and the difference would be seen when it is too late. So where two histories could be
-//! meant, a person says which.
+//! The newest history is not always the current one, and a wrong choice would be noticed too late. So if two could be meant, the
+//! operator must choose.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A directory in parts of about one size, so that many go at once whatever its files are like. Blocks.
+//! Splits a directory into parts of similar size, so that transfers run in parallel whatever the file sizes are. Blocks.
 //!
 //! A part: length of its list (4 bytes, little endian), the list as JSON, then the bytes of its files in that order.
 

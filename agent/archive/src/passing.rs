@@ -1,5 +1,4 @@
-//! The readers of the servers' logs by themselves, for whoever gives them bytes that no server wrote. What they find does not depend on
-//! how a log is cut into buffers.
+//! Exposes the WAL and binlog parsers for tests with arbitrary input. Their results do not depend on buffer boundaries.
 
 use regent_core::EngineKind;
 use regent_core::position::Position;

@@ -1,4 +1,4 @@
-//! What one founding has in the store: read and written whole.
+//! Reads and writes one backup history in the repository.
 
 mod base;
 mod drills;

@@ -1,4 +1,4 @@
-//! An archived log, laid where the server that is to apply it looks for it. Blocks.
+//! Puts archived WAL or binlog where the server looks for it during replay. Blocks.
 //!
 //! ```text
 //!   PostgreSQL   pg_wal/000000050000000000000007 …     the server's own place; a history that is missing is written again

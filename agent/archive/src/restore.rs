@@ -1,4 +1,4 @@
-//! What a restore has to show before it counts, and how long it may take. Pure.
+//! Verifies the position that a restore reached, and estimates its duration. Pure.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What is kept, and what may go. Pure.
+//! The retention policy: decides which backups expire. Pure.
 //!
 //! ```text
 //!   months ─ ─ ─ ─ ─ ─ weeks ─ ─ ─ ─ ─ ─┤ days: to any second ├ now

@@ -1,4 +1,4 @@
-//! When backups are made. Pure.
+//! The base backup schedule. Pure.
 
 use std::str::FromStr as _;
 

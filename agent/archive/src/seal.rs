@@ -1,4 +1,4 @@
-//! Bytes as they lie in the store: compressed, then encrypted if there is a key.
+//! Encodes repository objects: compressed, then encrypted if there is a key.
 
 use std::io::{self, Read, Write};
 use std::path::Path;

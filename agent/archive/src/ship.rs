@@ -1,12 +1,12 @@
-//! The log on its way into the store, by whoever is beside the primary.
+//! Archives the primary's WAL or binlog continuously.
 //!
 //! ```text
 //!   epoch 4 stored ▪▪▪▪▪▪│▪ (never counted)
 //!                        └ epoch 5 goes on from here, out of the new primary's own log: it has everything that it ever received
 //! ```
 //!
-//! A piece that could not be stored waits, and nothing is read beyond it: memory stays the same however long the store is away. What is
-//! not stored waits in the server's log; when that has removed it, there is a gap, and only a new base makes the log of use again.
+//! After a failed upload nothing further is read, so memory stays constant during a repository outage. The backlog stays in the
+//! server's WAL or binlog. If the server removes it, the archive has a gap, and is usable again only from the next base backup.
 
 mod begin;
 

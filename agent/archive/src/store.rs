@@ -1,4 +1,4 @@
-//! The store itself: names and bytes, with deadlines, bounded retries, and words for what goes wrong.
+//! The backup repository client, with deadlines, bounded retries and error diagnosis.
 //!
 //! ```text
 //!   put ─► no answer ─► put again ─► "exists" ─► the same bytes? ─┬─ yes: it was stored the first time

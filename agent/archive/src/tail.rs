@@ -1,4 +1,4 @@
-//! The log of the running primary, read only, from wherever the store ends. Blocks.
+//! Reads the running primary's WAL or binlog from the end of the archive onward. Blocks.
 //!
 //! ```text
 //!   stored up to GTID 7:   binlog.000003 | header │ 5 | 6 | 7 │ 8 | 9 | 10(being written)

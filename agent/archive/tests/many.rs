@@ -1,5 +1,5 @@
-//! What the process beside a primary holds of eight busy days fits into its container, also after a restore. Alone in its program, for the
-//! memory is this one's.
+//! The archiver's catalog of eight busy days fits its container's memory, also after a restore. This test has its own binary,
+//! because it measures the memory of the process.
 
 use std::sync::Arc;
 

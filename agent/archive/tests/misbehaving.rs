@@ -1,4 +1,4 @@
-//! A store on its bad days: it fails, answers after it has stored, is full, refuses, or holds what somebody else wrote.
+//! A faulty repository: it fails before or after a write, is full, refuses, or holds another writer's objects.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Random histories of an archive, with failovers, gaps and writes that never counted: what is promised can be had, and nothing else.
+//! Random archives with failovers, gaps and discarded writes: exactly the advertised recovery window can be restored.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What single events of a binary log say.
+//! Decodes single binlog events.
 
 use regent_core::position::{GtidSet, Position};
 use regent_logformat::binlog::{self, uuid};

@@ -1,4 +1,4 @@
-//! Names of transactions, and what a position has of them.
+//! GTIDs of single transactions, and whether a position contains them.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Instants that came twice, for the clock of a new primary was behind that of the one before it, or a primary's was set back. Pure.
+//! Detects times that occurred twice, because a new primary's clock was behind its predecessor's or a clock was set back. Pure.
 //!
 //! ```text
 //!   m1's clock  12:00 ──────────────────── 12:09:30 │
@@ -6,8 +6,9 @@
 //!                             12:09:00 is here ▲            ▲ and here
 //! ```
 //!
-//! A restore takes the first of them. That the other could be meant is said: nobody else would find out. Where they lie far apart it is
-//! refused: a clock that was a day ahead for a minute has passed all instants of that day, and nobody means that minute.
+//! A restore stops at the first occurrence and warns, because the operator could not otherwise notice the second. If they are far
+//! apart it refuses: a clock that was a day ahead for a minute has passed every time of that day, and that minute is never the
+//! intended target.
 
 use std::fmt;
 

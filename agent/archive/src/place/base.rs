@@ -1,4 +1,4 @@
-//! The data directory of a stopped server in the store, in parts: there and back.
+//! Uploads and downloads a base backup: the data directory of a stopped server, in parts.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,4 +1,4 @@
-//! What is not kept any more goes.
+//! Deletes expired base backups and archived WAL or binlog.
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 

@@ -1,4 +1,4 @@
-//! Whether the key at hand opens what a restore needs: found out before hours of it.
+//! Checks that the key decrypts what a restore needs, before hours are spent on it.
 
 use super::Place;
 use super::pieces::split;

@@ -1,4 +1,5 @@
-//! One life of a cluster. The headers of a busy server's log take 200 MB: they are held while one life is looked at, and never those of two.
+//! The backups of one data incarnation. A busy server's archive headers take 200 MB, so only one incarnation's are in memory at a
+//! time.
 
 use super::Place;
 use crate::catalogue::{Base, Catalogue};

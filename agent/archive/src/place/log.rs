@@ -1,4 +1,4 @@
-//! The log as files of the server's own again.
+//! Downloads archived WAL or binlog into files of the server's own format.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Pieces of the log and their headers, which indexes name many at once.
+//! Archived pieces of WAL or binlog, their headers, and the indexes that list many headers at once.
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};

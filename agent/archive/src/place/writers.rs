@@ -1,5 +1,5 @@
-//! Threads that write into a directory. When a restore fails or is given up some of them are still at it, and its place may be taken by
-//! the data that a member had before.
+//! Stops the threads that write into a restore directory. Some still run after a restore fails or is cancelled, when the member's
+//! previous data may be moved back to that path.
 
 use std::sync::{Arc, PoisonError, RwLock};
 

@@ -1,4 +1,4 @@
-//! Where the store ends, and the same place in the log of a server that has become primary.
+//! Finds the end of the archive, and the same position in the WAL or binlog of a new primary.
 //!
 //! ```text
 //!   epoch 4, by m1, stored   ▪ ▪ ▪ ▪│▪ never counted: m2 took over without it
@@ -6,7 +6,7 @@
 //!   epoch 6, by m1                  └ goes on from here: its own log has the last transaction of that piece, with the same time
 //! ```
 //!
-//! A primary that is followed by others and comes back gives the numbers of transactions that never counted to new ones.
+//! A former primary that is promoted again reuses the numbers of transactions that a failover discarded.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! How often a store was asked, by what stores charge for.
+//! Counts repository requests by billing class.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,4 +1,4 @@
-//! What a store's error means for the person who must mend it. Pure.
+//! Translates repository errors into a cause and a remedy. Pure.
 
 use std::error::Error as StdError;
 use std::io;

@@ -1,4 +1,4 @@
-//! The way to stores on the network: whom it trusts, and how long it waits.
+//! The HTTP client for remote repositories: trusted CAs and timeouts.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! From a URL and a file of options to a store. Whatever is misspelt is said before anything is asked of anybody.
+//! Opens a repository from its URL and options file. Typos are reported before any request is sent.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;

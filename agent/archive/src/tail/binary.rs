@@ -1,4 +1,4 @@
-//! The binary logs of MySQL and MariaDB, by their index.
+//! Follows the binlog files of MySQL and MariaDB through their index file.
 
 use std::fs::File;
 use std::io::Read as _;

@@ -1,4 +1,4 @@
-//! The segments of PostgreSQL's WAL, and the histories of its timelines.
+//! Follows PostgreSQL's WAL segments and timeline history files.
 
 use std::fs::File;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};

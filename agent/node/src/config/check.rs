@@ -1,4 +1,4 @@
-//! What cannot work, each in one message that names the thing and the remedy.
+//! Validates the configuration. Each error names the setting and the remedy.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Configuration files that a machine has for its server, and that no server of Regent's reads. People change them all the same.
+//! Warns about the host's database configuration files, which Regent's server ignores but operators may still edit.
 
 use std::collections::BTreeSet;
 use std::fs;

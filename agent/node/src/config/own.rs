@@ -1,4 +1,4 @@
-//! Who this member is among the others.
+//! This member's own identity in the configuration.
 
 use std::collections::BTreeMap;
 

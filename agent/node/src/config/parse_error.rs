@@ -1,4 +1,4 @@
-//! What is wrong with a settings file that cannot be read, for people: the parser speaks to programmers.
+//! Rewrites YAML parser errors for operators.
 
 /// Characters that look like a space, or like nothing, and are none: word processors and web pages make them.
 const LOOKALIKES: [char; 7] = ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{feff}'];
