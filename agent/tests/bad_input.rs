@@ -321,7 +321,7 @@ fn a_missing_database_program_shows_in_the_list_while_the_agent_runs() {
     let api = fixed_port(28_800);
     let (member, _running) = alone(api);
     let seen = until("the tool mysqld is missing; looked in /nonexistent", || get(api, "/cluster"));
-    assert!(seen.contains("correct the server's program (`supervisor.command`)"), "no remedy: {seen}");
+    assert!(seen.contains("correct `supervisor.command`"), "no remedy: {seen}");
     until("regent_errors{what=\"missing_program\"", || get(api, "/metrics"));
     assert!(get(api, "/primary").starts_with("HTTP/1.1 503"), "nobody is primary");
     assert!(get(api, "/liveness").starts_with("HTTP/1.1 200"), "the agent itself is well: a restart would not help");

@@ -72,7 +72,7 @@ fn a_newcomer_is_alive_before_there_is_a_cluster_and_is_taken_in_when_there_is_o
     for path in ["/readiness", "/health", "/primary", "/replica"] {
         assert!(get(api, path).starts_with("HTTP/1.1 503"), "{path}");
     }
-    wait(api, "/cluster", "belongs to no cluster yet, waits to be taken in: connect to 127.0.0.1");
+    wait(api, "/cluster", "belongs to no cluster yet, waiting for admission: connect to 127.0.0.1");
     // The labels of the registry come in any order.
     let metrics = get(api, "/metrics");
     assert!(metrics.lines().any(|line| line.starts_with("regent_has_primary{") && line.ends_with("} 0")), "{metrics}");

@@ -178,7 +178,7 @@ mod tests {
     fn rules_come_along_into_the_files_that_the_settings_name() {
         let files = ", client_rules_file: /nowhere/rules, client_maps_file: /nowhere/maps";
         let (doors, findings) = taken(files, "host all all 10.1.0.0/16 md5\n", "x a b\n");
-        assert!(findings.len() == 1 && findings[0].what.contains("comes by a router"), "{findings:?}");
+        assert!(findings.len() == 1 && findings[0].what.contains("applies to all routed clients"), "{findings:?}");
         assert!(doors.rules.unwrap().ends_with("host all all 10.1.0.0/16 md5\nhost all all 10.0.0.1/32 md5\n"));
         assert!(doors.maps.unwrap().ends_with("x a b\n"));
     }
@@ -187,7 +187,7 @@ mod tests {
     fn what_no_member_would_take_is_refused_before_the_old_server_is_stopped() {
         let files = ", client_rules_file: /nowhere/rules, client_maps_file: /nowhere/maps";
         for (rules, maps, says) in [
-            ("host all all all radius radiusservers=r.example radiussecrets=x\n", "", "give numbers"),
+            ("host all all all radius radiusservers=r.example radiussecrets=x\n", "", "use IP addresses"),
             ("host all all all cert map=x\n", "include other.conf\n", "pg_ident.conf: line 1"),
             ("host replication all all md5\n", "", "no rule"),
         ] {
