@@ -41,7 +41,7 @@ pub(crate) async fn until_up(engine: &dyn DatabaseEngine, host: &dyn Host, doing
         }
         // Refused once it has ended.
         if host.ask(Ask::Listen, ANSWER).await.is_err_and(|error| error.fault == Fault::Tool) {
-            return Err(EngineError::new(doing, Fault::Server, format!("the server has ended: {}", last_words(host).await)));
+            return Err(EngineError::new(doing, Fault::Server, format!("the server exited: {}", last_words(host).await)));
         }
         tokio::time::sleep(LOOK_AGAIN).await;
     }
@@ -63,7 +63,7 @@ pub(crate) async fn stop(engine: &dyn DatabaseEngine, host: &dyn Host, doing: &'
 
 async fn last_words(host: &dyn Host) -> String {
     let Ok(Done::Hello(Hello { last_exit: Some(exit), .. })) = host.ask(Ask::hello(), ANSWER).await else {
-        return "its log has the reason".to_owned();
+        return "see the server log".to_owned();
     };
     let cause = exit.tail.lines().find(|line| CAUSES.iter().any(|cause| line.contains(cause)) && !line.contains("Aborting"));
     cause.map_or_else(|| last_lines(&exit.tail, 1), str::to_owned)

@@ -17,7 +17,7 @@ use crate::error::{EngineError, Fault, last_lines};
 use crate::host::Host;
 use crate::mysql_family::session::literal;
 
-const DOING: &str = "run the scripts of the first start";
+const DOING: &str = "run the bootstrap scripts";
 
 /// They may load a dump.
 const LIMIT: Duration = Duration::from_secs(24 * 3600);
@@ -81,7 +81,7 @@ pub(crate) async fn find(host: &dyn Host, config: &Config) -> Result<Found, Engi
 
 /// Runs them, on a server that is started and stopped for them where one is needed.
 pub(crate) async fn run_scripts(host: &dyn Host, found: &Found, scripts: Scripts) -> Result<(), EngineError> {
-    host.progress(0.8, "running the scripts of the first start");
+    host.progress(0.8, "running the bootstrap scripts");
     let starts = scripts.start.is_some();
     if let Some(start) = scripts.start {
         host.ask(Ask::Start(start), SHORT).await?;
@@ -163,7 +163,7 @@ fn text(path: &Path) -> String {
 fn failed(done: &Done) -> EngineError {
     let detail = match done {
         Done::JobDone { code, tail } => format!("exit code {code}: {}", last_lines(tail, 6)),
-        other => format!("an unexpected reply: {other:?}"),
+        other => format!("unexpected reply: {other:?}"),
     };
     EngineError::new(DOING, Fault::Tool, detail)
 }

@@ -96,7 +96,7 @@ fn read_file(path: &Path) -> Result<String, String> {
     let bytes = std::fs::read(path).map_err(|error| format!("cannot be read ({error})"))?;
     if !bytes.ends_with(b"\n") {
         // Of a file that is being written, or whose disk was full, the last rule may be weaker than it was meant.
-        return Err("does not end with a line break: it may be written in part".to_owned());
+        return Err("does not end with a line break: it may be partly written".to_owned());
     }
     whole(&bytes)
 }
@@ -105,9 +105,9 @@ fn whole(bytes: &[u8]) -> Result<String, String> {
     if bytes.len() > MOST {
         return Err(format!("is longer than {} KiB", MOST >> 10));
     }
-    let text = std::str::from_utf8(bytes).map_err(|_| "is no text in UTF-8")?;
+    let text = std::str::from_utf8(bytes).map_err(|_| "is not UTF-8 text")?;
     if text.contains('\0') {
-        return Err("is no text".to_owned());
+        return Err("is not a text file".to_owned());
     }
     // Editors of Windows begin a file with it.
     Ok(text.strip_prefix('\u{feff}').unwrap_or(text).to_owned())
@@ -156,11 +156,11 @@ mod tests {
         let gone = RulesSource { rules: Place::File("/nowhere/rules".into()), maps: None };
         assert!(gone.read().is_err_and(|why| why.starts_with("/nowhere/rules cannot be read")));
         for (bytes, says) in [
-            (&b"hostssl all all all md5 clientcert=ver"[..], "written in part"),
-            (b"", "written in part"),
+            (&b"hostssl all all all md5 clientcert=ver"[..], "partly written"),
+            (b"", "partly written"),
             (b"# nobody yet\n", "no rule"),
             (b"host all all all md5 \xff\n", "UTF-8"),
-            (b"host all all all md5\0\n", "no text"),
+            (b"host all all all md5\0\n", "not a text file"),
         ] {
             assert!(read(bytes).is_err_and(|why| why.contains(says)), "{says}");
         }

@@ -88,19 +88,19 @@ impl Config {
     /// # Errors
     /// [`Fault::Refused`]: a server setting is Regent's own or no name, or a number is missing.
     pub(crate) fn check(&self, engine: EngineKind) -> Result<(), EngineError> {
-        let refuse = |detail: String| Err(EngineError::new("read the settings", Fault::Refused, detail));
+        let refuse = |detail: String| Err(EngineError::new("read the configuration", Fault::Refused, detail));
         for (name, value) in &self.server_settings {
             if let Err(bad) = server_settings::check_value(engine, name, value) {
                 return refuse(bad.to_string());
             }
             if server_settings::is_without_effect(engine, name) || server_settings::is_tolerated(engine, name, value) {
-                tracing::warn!(name, "This server setting belongs to Regent: what it says does not count");
+                tracing::warn!(name, "Ignoring a database parameter that Regent manages");
             }
             if let Err(runs) = server_settings::check_run(engine, name, value) {
-                tracing::warn!("This does not count: {runs}");
+                tracing::warn!("Ignoring a database parameter: {runs}");
             }
             if value.contains('\0') {
-                return refuse(format!("the value of server setting '{name}' cannot be given to a program"));
+                return refuse(format!("the value of server setting '{name}' cannot be passed as a program argument"));
             }
         }
         if engine == EngineKind::Postgres {
@@ -108,15 +108,17 @@ impl Config {
         }
         if self.client_rules.is_some() {
             return refuse(format!(
-                "client_rules are lines of PostgreSQL's pg_hba.conf; in {engine} accounts themselves say from where and how people come"
+                "client_rules are lines of PostgreSQL's pg_hba.conf; in {engine}, each account defines its own hosts and \
+                 authentication"
             ));
         }
         if self.member.0 == 0 || u32::try_from(self.member.0).is_err() {
-            return refuse("the member's number is the server id: it must be between 1 and 4294967295".to_owned());
+            return refuse("the member ID is used as the server id: it must be between 1 and 4294967295".to_owned());
         }
         if engine == EngineKind::Mysql && self.replication_password.reveal().chars().count() > MYSQL_PASSWORD_MAX {
             return refuse(format!(
-                "the replication password is longer than the {MYSQL_PASSWORD_MAX} characters that MySQL's replicas take: shorten it on all members"
+                "the replication password is longer than the {MYSQL_PASSWORD_MAX} characters that MySQL replicas accept: \
+                 shorten it on all members"
             ));
         }
         if self.admin_port == 0 || self.port == 0 || self.admin_port == self.port {

@@ -123,7 +123,11 @@ pub trait ExternalServer: Send + Sync {
     /// # Errors
     /// Somebody may write still: how to keep him from it.
     async fn closed(&self, _deadline: Duration) -> Result<Position, EngineError> {
-        Err(EngineError::new("see that nobody writes", Fault::Refused, "a server of this engine is closed by Regent only"))
+        Err(EngineError::new(
+            "verify that writes have stopped",
+            Fault::Refused,
+            "with this engine, only Regent can block writes on the source",
+        ))
     }
 
     /// While it is closed: ends the sessions of those who got in all the same.

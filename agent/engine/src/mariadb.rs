@@ -103,7 +103,7 @@ impl Mariadb {
         external_files::check(&config)?;
         if config.application.as_ref().is_some_and(|application| application.user.starts_with(accounts::ADMIN)) {
             let detail = "the application's account must not begin with 'regent'";
-            return Err(EngineError::new("read the settings", Fault::Refused, detail));
+            return Err(EngineError::new("read the configuration", Fault::Refused, detail));
         }
         let target = |port| Target::new("127.0.0.1", port, accounts::ADMIN, &config.admin_password).without_tls();
         let kept = || Kept::new(target(config.admin_port).silent());

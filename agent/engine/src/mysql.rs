@@ -213,7 +213,7 @@ impl Lifecycle for Mysql {
     }
 
     async fn recover(&self, _host: &dyn Host, deadline: Duration) -> Result<(), EngineError> {
-        self.apply_received(&Call::new("apply what was received", deadline.min(BEGIN_TO_APPLY))).await
+        self.apply_received(&Call::new("apply the relay log", deadline.min(BEGIN_TO_APPLY))).await
     }
 
     fn disconnect(&self) {
@@ -396,7 +396,7 @@ impl Backup for Mysql {
     }
 
     async fn keep_log(&self, stored: Option<&crate::Stored>, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("keep the binary logs for the backups", deadline);
+        let call = Call::new("retain the binary logs for archiving", deadline);
         // A connection of its own: the probe of the server's health must not wait behind this.
         log_retention::keep(&mut self.admin_port.connect(&call).await?, &call, &self.config, &self.logs, stored).await
     }
@@ -452,7 +452,7 @@ impl Tls for Mysql {
         _new: crate::Certificate,
         _deadline: Duration,
     ) -> Result<(), EngineError> {
-        Err(EngineError::new("renew the server's certificate", crate::Fault::Refused, "this engine makes its own"))
+        Err(EngineError::new("renew the server's certificate", crate::Fault::Refused, "this engine generates its own"))
     }
 
     async fn replace_chain(&self, host: &dyn Host, chain: String, deadline: Duration) -> Result<(), EngineError> {
@@ -460,7 +460,7 @@ impl Tls for Mysql {
     }
 
     async fn demand_tls(&self, _host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("change how members are let in", deadline);
+        let call = Call::new("change member authentication", deadline);
         Ok(tls::demand(&mut *self.unlogged.lock(&call).await?, &call, demand).await?)
     }
 }
@@ -468,7 +468,7 @@ impl Tls for Mysql {
 #[async_trait]
 impl BinlogReplication for Mysql {
     async fn keep_places(&self, outside: usize, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("keep places for replicas", deadline);
+        let call = Call::new("reserve connection slots for replicas", deadline);
         if outside > 0 {
             self.greet_replicas(&call).await?;
         }
@@ -484,7 +484,7 @@ impl BinlogReplication for Mysql {
     }
 
     async fn hand_on(&self, runs_on: bool, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("leave the server to another agent", deadline);
+        let call = Call::new("hand the server over to another agent", deadline);
         self.forget_certificate(runs_on, &call).await?;
         if !runs_on {
             return Ok(());

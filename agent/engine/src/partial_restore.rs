@@ -121,7 +121,7 @@ impl Part {
     /// # Errors
     /// What is wrong with it, with an example.
     pub fn read(engine: EngineKind, text: &str) -> Result<Self, String> {
-        let invalid = || format!("'{text}' names no database and no table: say, for example, shop or shop.orders");
+        let invalid = || format!("'{text}' is not a database or table name: use, for example, shop or shop.orders");
         let names = split_names(text).ok_or_else(invalid)?;
         let (database, schema, table) = match (engine, names.as_slice()) {
             (_, [database]) => (database, "", None),
@@ -182,11 +182,15 @@ pub(crate) fn missing(doing: &'static str, part: &Part, there: &[String]) -> Eng
     };
     let listed =
         if there.is_empty() { String::new() } else { format!("{place}: {}", there[..there.len().min(SUGGESTED)].join(", ")) };
-    EngineError::new(doing, Fault::Refused, format!("there was no {what} {part} at that instant{listed}"))
+    EngineError::new(doing, Fault::Refused, format!("there was no {what} {part} at that point in time{listed}"))
 }
 
 pub(crate) fn taken(doing: &'static str, what: &str) -> EngineError {
-    EngineError::new(doing, Fault::Refused, format!("there is {what} already: name another by --as, or rename that one first"))
+    EngineError::new(
+        doing,
+        Fault::Refused,
+        format!("{what} already exists: choose another name with --as, or rename the existing one first"),
+    )
 }
 
 #[cfg(test)]

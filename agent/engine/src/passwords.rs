@@ -49,7 +49,7 @@ pub fn check_member(engine: EngineKind, password: &str) -> Result<(), String> {
     if engine != EngineKind::Mysql || password.chars().count() <= MYSQL_PASSWORD_MAX {
         return Ok(());
     }
-    Err(format!("the new replication password is longer than the {MYSQL_PASSWORD_MAX} characters that MySQL's replicas take"))
+    Err(format!("the new replication password is longer than the {MYSQL_PASSWORD_MAX} characters that MySQL replicas accept"))
 }
 
 pub(crate) fn own(config: &Config) -> [&Secret; 2] {

@@ -264,7 +264,7 @@ impl Lifecycle for Postgres {
         let mut start = settings::standby(&self.config, memory.major);
         settings::raise(&mut start, &memory.least);
         if std::mem::take(&mut memory.misread) {
-            tracing::error!("the server cannot read its settings file: it is started without");
+            tracing::error!("the server cannot read its configuration file: starting without it");
             settings::leave_out_users(&mut start);
         }
         drop(memory);
@@ -299,7 +299,7 @@ impl Lifecycle for Postgres {
     fn disconnect(&self) {}
 
     async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.checkpoint_now(Call::new("prepare the stop", deadline)).await
+        self.checkpoint_now(Call::new("prepare the shutdown", deadline)).await
     }
 }
 
@@ -311,7 +311,7 @@ impl Health for Postgres {
     }
 
     async fn review(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.review_now(Call::new("look at the databases", deadline)).await
+        self.review_now(Call::new("inspect the databases", deadline)).await
     }
 
     async fn probe_connect(&self, deadline: Duration) -> Result<(), EngineError> {
@@ -365,7 +365,11 @@ impl Replication for Postgres {
     /// Always refused: a session that is just being authenticated, or runs, cannot be made read-only. Stop the server fast,
     /// then immediately, then kill it; none of these acknowledges a commit that waits.
     async fn soft_fence(&self, _deadline: Duration) -> Result<(), EngineError> {
-        Err(EngineError::new("fence", Fault::Refused, "PostgreSQL has no fence in place: stop the server fast, then kill it"))
+        Err(EngineError::new(
+            "fence",
+            Fault::Refused,
+            "PostgreSQL cannot be fenced while it runs: use a fast shutdown, then kill it",
+        ))
     }
 
     async fn admit_clients(&self, open: bool, deadline: Duration) -> Result<(), EngineError> {
@@ -393,11 +397,11 @@ impl SyncReplication for Postgres {
     }
 
     async fn set_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
-        self.set_rule_now(rule, Call::new("set the rule", deadline)).await
+        self.set_rule_now(rule, Call::new("set the sync rule", deadline)).await
     }
 
     async fn confirm_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
-        self.confirm_rule_now(Call::new("confirm the rule", deadline)).await
+        self.confirm_rule_now(Call::new("confirm the sync rule", deadline)).await
     }
 
     async fn exclude(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
@@ -440,7 +444,7 @@ impl Backup for Postgres {
     }
 
     async fn keep_log(&self, stored: Option<&crate::Stored>, deadline: Duration) -> Result<(), EngineError> {
-        self.keep_log_now(stored, Call::new("keep the WAL for the backups", deadline)).await
+        self.keep_log_now(stored, Call::new("retain the WAL for archiving", deadline)).await
     }
 }
 
@@ -498,7 +502,7 @@ impl Tls for Postgres {
     }
 
     async fn demand_tls(&self, host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
-        self.demand_tls_now(host, demand, Call::new("change how members are let in", deadline)).await
+        self.demand_tls_now(host, demand, Call::new("change member authentication", deadline)).await
     }
 }
 
@@ -510,7 +514,7 @@ impl WalRecovery for Postgres {
         }
         self.memory().changes.heed(last_words);
         for (name, least) in settings::too_low(last_words) {
-            tracing::warn!(name, least, "a standby needs at least what its primary had: the lower setting is not taken");
+            tracing::warn!(name, least, "a standby needs at least its primary's value: the lower setting is not applied");
             self.memory().least.insert(name, least);
         }
     }
@@ -535,7 +539,7 @@ impl WalRecovery for Postgres {
 #[async_trait]
 impl WalRetention for Postgres {
     async fn tend_archive(&self, host: &dyn Host, deadline: Duration) -> Result<Archiving, EngineError> {
-        self.tend_archive_now(host, Call::new("see to the archive", deadline)).await
+        self.tend_archive_now(host, Call::new("maintain the WAL archive", deadline)).await
     }
 
     fn want_changes(&self, wanted: bool) {
@@ -543,7 +547,7 @@ impl WalRetention for Postgres {
     }
 
     async fn changes(&self, deadline: Duration) -> Result<Option<Changes>, EngineError> {
-        self.changes_now(Call::new("look at the readers of changes", deadline)).await.map(Some)
+        self.changes_now(Call::new("check the CDC consumers", deadline)).await.map(Some)
     }
 
     fn note_room(&self, free_bytes: u64) {
@@ -558,7 +562,7 @@ impl WalRetention for Postgres {
 #[async_trait]
 impl ClientControl for Postgres {
     async fn tend_clients(&self, host: &dyn Host, deadline: Duration) -> Result<Admission, EngineError> {
-        self.tend_clients_now(host, Call::new("take the rules for clients", deadline)).await
+        self.tend_clients_now(host, Call::new("load the client rules", deadline)).await
     }
 
     async fn end_dead_clients(&self, deadline: Duration) -> Result<(), EngineError> {

@@ -44,8 +44,7 @@ use crate::error::{EngineError, Fault};
 use crate::host::Host;
 
 /// Said where a server must be verified, and cannot be.
-pub(crate) const UNVERIFIED: &str =
-    "there is nothing yet by which this server is verified, and no password is sent to one that is not";
+pub(crate) const UNVERIFIED: &str = "this server cannot be verified yet, and no password is sent to an unverified server";
 
 /// A file is written within this; another small request may be before it.
 const WRITE: Duration = Duration::from_secs(2);
@@ -368,7 +367,7 @@ pub(crate) fn mariadb_arguments(config: &Config) -> Vec<String> {
 
 /// Looks what a server on this machine shows to its clients.
 pub(crate) async fn look(kind: EngineKind, port: u16, deadline: Duration) -> Result<Shown, EngineError> {
-    const DOING: &str = "look at the server's certificate";
+    const DOING: &str = "inspect the server's certificate";
     match tokio::time::timeout(deadline, Shown::by(kind, port)).await {
         Err(_) => Err(EngineError::new(DOING, Fault::Timeout, "no answer in time")),
         Ok(Err(error)) => Err(EngineError::new(DOING, Fault::Unreachable, error.to_string())),

@@ -99,14 +99,14 @@ pub(crate) fn unknown(account: &str) -> EngineError {
 
 /// Who may do everything gets no password from whoever may only ask the agents.
 pub(crate) fn all_powerful(account: &str) -> EngineError {
-    refused(format!("'{account}' may do everything in the databases: change its password by SQL"))
+    refused(format!("'{account}' has administrative privileges: change its password with SQL"))
 }
 
 /// One that must not be replaced a second time: whoever has it was told that it is good.
 pub(crate) fn still_good(account: &str) -> EngineError {
     refused(format!(
-        "the password of '{account}' before the present one is still good, and only one can be kept: change it again when that is over, \
-         or let the present one end at once"
+        "the previous password of '{account}' is still valid, and only one can be kept: retry after it expires, or expire \
+         the current one immediately"
     ))
 }
 
@@ -120,10 +120,10 @@ impl NewPassword {
     pub fn check(&self) -> Result<(), String> {
         let password = self.password.reveal();
         if self.account.is_empty() || self.account.starts_with("regent") {
-            return Err("name an account of yours: Regent's own change by `regentctl passwords rotate`".to_owned());
+            return Err("name a user account: use `regentctl passwords rotate` for Regent's own accounts".to_owned());
         }
         if password.len() < 8 || password.len() > 128 || !password.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err("a password has 8 to 128 letters, digits and signs of ASCII, and no spaces".to_owned());
+            return Err("a password must have 8 to 128 printable ASCII characters, and no spaces".to_owned());
         }
         Ok(())
     }

@@ -103,7 +103,7 @@ async fn nothing_acknowledged_is_lost_when_the_primary_is_killed_under_writes() 
 #[tokio::test]
 async fn a_switchover_moves_every_write_and_a_held_lock_makes_it_refuse() {
     let (cluster, refused, write) = support::switchover::there(&MYSQL, "mysql-switchover").await;
-    assert!(refused.detail.contains("in the way"), "{refused}");
+    assert!(refused.detail.contains("blocked by"), "{refused}");
 
     // A busy machine may be late once; a write that waits for the former primary's second is late each time.
     let (mut writes, mut old) = (vec![write], 1);

@@ -11,7 +11,7 @@ const TOLD: usize = 3;
 pub(super) fn rules(text: &str) -> Vec<String> {
     let all = lines(text);
     if all.is_empty() {
-        return vec!["it holds no rule: to let nobody in, write `host all all all reject`".to_owned()];
+        return vec!["it contains no rule: to reject all clients, write `host all all all reject`".to_owned()];
     }
     told(&all, line)
 }
@@ -52,8 +52,8 @@ pub(super) fn elsewhere(line: &Line) -> Option<String> {
 fn rule(line: &Line) -> Option<String> {
     let field = |place: usize| line.fields.get(place).map(Vec::as_slice).unwrap_or_default();
     if field(1).iter().any(|word| word.text == "replication") {
-        let why = "physical replication is for members, whose acknowledgements commits wait for";
-        return Some(format!("{why}; who reads changes by a logical slot names its database"));
+        let why = "physical replication is reserved for members, because commits wait for their acknowledgements";
+        return Some(format!("{why}; for a CDC consumer with a logical slot, name its database"));
     }
     if let Some(word) = field(2).iter().find(|word| is_regents(&word.text)) {
         return Some(owned(word));
@@ -66,11 +66,12 @@ fn rule(line: &Line) -> Option<String> {
     let method = line.fields.get(if has_mask { 5 } else { 4 })?.first()?.text.as_str();
     match method {
         "trust" if !is_everywhere(address) => Some(format!(
-            "trust for {address}: whoever comes by a router has the address of its member; give a method that asks for a proof, or say `all`"
+            "trust for {address}: routed clients have the address of the router's member; use a method that \
+             authenticates, or the address `all`"
         )),
-        "ident" => Some("ident asks the member whose router the client comes by, not the client: give another method".to_owned()),
+        "ident" => Some("ident would query the router's member instead of the client: use another method".to_owned()),
         "radius" if line.fields.iter().flatten().any(names_a_host) => {
-            Some("radiusservers: give numbers; while nobody answers for a name, the server takes no rule at all".to_owned())
+            Some("radiusservers: use IP addresses; the server loads no rules at all while a name does not resolve".to_owned())
         }
         _ => None,
     }
@@ -93,7 +94,7 @@ pub(super) fn is_regents(name: &str) -> bool {
 }
 
 fn owned(word: &Word) -> String {
-    format!("{} is Regent's own account, for which its own rules count: take it out", word.text)
+    format!("{} is Regent's own account and has its own rules: remove it", word.text)
 }
 
 #[cfg(test)]
@@ -108,12 +109,12 @@ mod tests {
             ("host all regent all trust", "regent is Regent's own"),
             ("host all app,+regent_replicas all md5", "+regent_replicas is"),
             ("local all \"regent_m2\" peer", "regent_m2 is"),
-            ("host all all 10.0.0.0/8 trust", "whoever comes by a router"),
-            ("host all all 10.0.0.0 255.0.0.0 trust", "whoever comes by a router"),
-            ("host all all samenet ident map=x", "not the client"),
+            ("host all all 10.0.0.0/8 trust", "routed clients"),
+            ("host all all 10.0.0.0 255.0.0.0 trust", "routed clients"),
+            ("host all all samenet ident map=x", "instead of the client"),
             ("include other.conf", "other files"),
             ("host @shops all all md5", "@shops: other files"),
-            ("host all all all radius radiusservers=a.example radiussecrets=x", "give numbers"),
+            ("host all all all radius radiusservers=a.example radiussecrets=x", "use IP addresses"),
         ] {
             let said = rules(&format!("# first\n{line}\n"));
             assert!(said.len() == 1 && said[0].starts_with("line 2: ") && said[0].contains(says), "{line}: {said:?}");

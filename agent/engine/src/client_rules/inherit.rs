@@ -64,17 +64,19 @@ fn one(mut line: Line, routers: &[String]) -> Result<(Vec<String>, Vec<String>),
     if method == "ident" || method == "trust" && is_narrow {
         line.fields.truncate(at);
         line.fields.push(vec![Word { text: "md5".to_owned(), quoted: false }]);
-        told.push(format!("line {number} let in without a password ({method} for {address}): one is wanted from now on"));
+        told.push(format!(
+            "line {number} allowed logins without a password ({method} for {address}): a password is now required"
+        ));
     }
     if let Some(why) = check::line(&line) {
         return Err(refused(&line, why));
     }
     if is_narrow && method == "reject" {
-        told.push(format!("line {number} keeps out nobody who comes by a router ({address})"));
+        told.push(format!("line {number} does not reject routed clients ({address})"));
     } else if is_narrow && routers.is_empty() {
-        told.push(format!("line {number} lets nobody in who comes by a router: it is for {address}"));
+        told.push(format!("line {number} does not admit routed clients: it is for {address}"));
     } else if is_narrow {
-        told.push(format!("line {number} counts for everybody who comes by a router, from wherever (it was for {address})"));
+        told.push(format!("line {number} applies to all routed clients, from any address (it was for {address})"));
     }
     let mut all = vec![written(&line.fields)];
     if is_narrow && method != "reject" {
@@ -145,10 +147,10 @@ host all all all scram-sha-256
         assert_eq!(lines[9], "host shop +\"the staff\" 10.0.0.1/32 ldap ldapserver=l \"ldapbinddn=cn=a, dc=b\"");
         assert_eq!(lines[11..], ["host all old 10.9.0.0/16 reject", "host all all all scram-sha-256"]);
         let told: Vec<&str> = inherited.told.iter().map(|told| &told[..told.find(" (").expect("for whom")]).collect();
-        let by_a_router = |number| format!("line {number} counts for everybody who comes by a router, from wherever");
-        assert_eq!(told[0], "line 3 let in without a password");
+        let by_a_router = |number| format!("line {number} applies to all routed clients, from any address");
+        assert_eq!(told[0], "line 3 allowed logins without a password");
         assert_eq!(told[1..4], [3, 4, 5].map(by_a_router));
-        assert_eq!(told[4..], ["line 6 keeps out nobody who comes by a router"]);
+        assert_eq!(told[4..], ["line 6 does not reject routed clients"]);
         assert_eq!(check::rules(&inherited.rules), Vec::<String>::new());
     }
 
@@ -170,6 +172,6 @@ host all all all scram-sha-256
     fn a_rule_that_no_member_would_take_is_refused_by_its_old_line() {
         let wrong = inherit("# old\nhost all all all radius radiusservers=radius.example.com radiussecrets=x\n", &[])
             .expect_err("refused");
-        assert!(wrong.len() == 1 && wrong[0].starts_with("line 2 (") && wrong[0].contains("give numbers"), "{wrong:?}");
+        assert!(wrong.len() == 1 && wrong[0].starts_with("line 2 (") && wrong[0].contains("use IP addresses"), "{wrong:?}");
     }
 }

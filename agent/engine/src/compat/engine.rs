@@ -36,7 +36,7 @@ pub trait Engine: Send + Sync {
     async fn give_back(&self, host: &dyn Host, old: &Heritage) -> Result<(), EngineError>;
     async fn reclone(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError>;
     async fn rewind(&self, _host: &dyn Host, _donor: &Donor) -> Result<(), EngineError> {
-        Err(EngineError::new("rewind", Fault::Server, "this engine has no rewind"))
+        Err(EngineError::new("rewind", Fault::Server, "this engine does not support rewind"))
     }
     fn donation(&self, stdout: &std::path::Path) -> Option<Job>;
     async fn donates(&self, _begins: bool, _deadline: Duration) -> Result<(), EngineError> {
@@ -68,7 +68,7 @@ pub trait Engine: Send + Sync {
         Ok(false)
     }
     async fn end_recovery(&self, _host: &dyn Host) -> Result<(), EngineError> {
-        Err(EngineError::new("end the recovery", Fault::Server, "this engine needs none"))
+        Err(EngineError::new("end the recovery", Fault::Server, "this engine does not need it"))
     }
     async fn status(&self, deadline: Duration) -> Result<Status, EngineError>;
     async fn review(&self, _deadline: Duration) -> Result<(), EngineError> {
@@ -76,7 +76,7 @@ pub trait Engine: Send + Sync {
     }
     async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError>;
     async fn renew_certificate(&self, _host: &dyn Host, _new: Certificate, _deadline: Duration) -> Result<(), EngineError> {
-        Err(EngineError::new("renew the server's certificate", Fault::Refused, "this engine makes its own"))
+        Err(EngineError::new("renew the server's certificate", Fault::Refused, "this engine generates its own"))
     }
     async fn replace_chain(&self, _host: &dyn Host, _chain: String, _deadline: Duration) -> Result<(), EngineError> {
         Err(EngineError::unsupported("replace chain"))
@@ -196,7 +196,7 @@ impl<T: DatabaseEngine + Parts> Engine for T {
     }
     async fn rewind(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
         self.wal_recovery()
-            .ok_or_else(|| EngineError::new("rewind", Fault::Server, "this engine has no rewind"))?
+            .ok_or_else(|| EngineError::new("rewind", Fault::Server, "this engine does not support rewind"))?
             .rewind(host, donor)
             .await
     }
@@ -240,7 +240,7 @@ impl<T: DatabaseEngine + Parts> Engine for T {
     }
     async fn end_recovery(&self, host: &dyn Host) -> Result<(), EngineError> {
         self.wal_recovery()
-            .ok_or_else(|| EngineError::new("end the recovery", Fault::Server, "this engine needs none"))?
+            .ok_or_else(|| EngineError::new("end the recovery", Fault::Server, "this engine does not need it"))?
             .end_recovery(host)
             .await
     }

@@ -19,8 +19,8 @@ pub(super) async fn examine(kind: EngineKind, access: &Access) -> Result<Examine
     let is_mariadb = facts.variable("version").contains("MariaDB") || facts.variable("version_comment").contains("MariaDB");
     if is_mariadb != (kind == EngineKind::Mariadb) {
         let other = if is_mariadb { EngineKind::Mariadb } else { EngineKind::Mysql };
-        let detail = format!("the server is {other}, the settings say {kind}: correct `engine`");
-        return Err(EngineError::new("ask the old server", Fault::Refused, detail));
+        let detail = format!("the server is {other}, but the configuration says {kind}: correct `engine`");
+        return Err(EngineError::new("query the old server", Fault::Refused, detail));
     }
     Ok(conclude(kind, &facts))
 }
@@ -32,8 +32,8 @@ fn conclude(kind: EngineKind, facts: &Facts) -> Examined {
     findings.extend(Finding::about(
         false,
         &settings.fleeting,
-        "settings that were changed while the server ran do not come along, nor what its files say of them",
-        "write them into `database.server_settings` if they are to stay",
+        "parameters changed at runtime are not migrated, nor are their values in the option files",
+        "add them to `database.server_settings` to keep them",
     ));
     let is_path =
         |(name, value): &(&String, &String)| value.starts_with('/') && ["ssl_", "key"].iter().any(|part| name.contains(part));
@@ -78,20 +78,22 @@ fn judge(kind: EngineKind, facts: &Facts) -> Vec<Finding> {
         Finding::about(
             true,
             &facts.sources,
-            "it follows another server",
+            "it replicates from another server",
             "adopt that one; or, once everything is applied, STOP REPLICA; RESET REPLICA ALL",
         ),
         Finding::about(
             false,
             &facts.followers,
-            "others follow it and will not any more",
-            "`regent adopt --set-aside` on their machines stops them, and keeps their data: their members copy then",
+            "its replicas will stop replicating from it",
+            "run `regent adopt --set-aside` on their machines to stop them and keep their data; their members then clone \
+             the primary",
         ),
         Finding::about(
             false,
             &facts.above_fences,
-            "accounts that may write where nobody should",
-            "REVOKE SUPER, CONNECTION_ADMIN, READ_ONLY ADMIN (MariaDB) and SYSTEM_VARIABLES_ADMIN (MySQL) ON *.* from those of applications",
+            "accounts that can bypass read_only",
+            "REVOKE SUPER, CONNECTION_ADMIN, READ_ONLY ADMIN (MariaDB) and SYSTEM_VARIABLES_ADMIN (MySQL) ON *.* from \
+             application accounts",
         ),
     ]
     .into_iter()
@@ -100,7 +102,7 @@ fn judge(kind: EngineKind, facts: &Facts) -> Vec<Finding> {
     .collect();
     if facts.prepared > 0 {
         all.push(Finding::refuse(
-            format!("{} prepared XA transactions, which nobody would decide", facts.prepared),
+            format!("{} prepared XA transactions would stay unresolved", facts.prepared),
             "XA RECOVER lists them: XA COMMIT or XA ROLLBACK each",
         ));
     }
@@ -113,7 +115,7 @@ fn judge(kind: EngineKind, facts: &Facts) -> Vec<Finding> {
 /// What is wrong with tables, wherever members get them from.
 pub(super) fn tables(facts: &Facts) -> impl Iterator<Item = Finding> {
     let all = [
-        Finding::about(true, &facts.not_innodb, "tables that no copy would have", "ALTER TABLE … ENGINE=InnoDB, or drop them"),
+        Finding::about(true, &facts.not_innodb, "tables that no copy would have", "tables that a clone would not include"),
         Finding::about(
             true,
             &facts.outside,
@@ -123,10 +125,15 @@ pub(super) fn tables(facts: &Facts) -> impl Iterator<Item = Finding> {
         Finding::about(
             false,
             &facts.without_key,
-            "replicas look through the whole table for each changed row of tables without a key",
+            "tables without a key, which replicas scan in full for each changed row",
             "give them a primary key",
         ),
-        Finding::about(false, &facts.encrypted, "encrypted tablespaces", "each member needs the same key ring before it copies"),
+        Finding::about(
+            false,
+            &facts.encrypted,
+            "encrypted tablespaces",
+            "each member needs the same keyring before it is cloned",
+        ),
     ];
     all.into_iter().flatten()
 }
@@ -139,9 +146,9 @@ pub(super) fn managers(facts: &Facts) -> impl Iterator<Item = Finding> {
             "end it: STOP GROUP_REPLICATION; UNINSTALL PLUGIN group_replication",
         )
     });
-    let galera = facts
-        .is_on("wsrep_on")
-        .then(|| Finding::refuse("Galera manages this server", "end its cluster, and start it with wsrep_on=OFF"));
+    let galera = facts.is_on("wsrep_on").then(|| {
+        Finding::refuse("Galera manages this server", "stop the Galera cluster, and start this server with wsrep_on=OFF")
+    });
     group.into_iter().chain(galera)
 }
 
@@ -154,14 +161,14 @@ pub(super) fn domains(facts: &Facts) -> Option<Finding> {
         others.push(format!("gtid_domain_id={writes}"));
     }
     let remedy = "SET GLOBAL gtid_domain_id = 0, then RESET MASTER, once nobody follows it any more";
-    Finding::about(true, &others, "its history has other domains than 0", remedy)
+    Finding::about(true, &others, "its GTID history has domains other than 0", remedy)
 }
 
 pub(super) fn names_of_ours(facts: &Facts) -> Option<Finding> {
     let databases = facts.databases.iter().filter(|name| name.eq_ignore_ascii_case(OURS)).map(|name| format!("database {name}"));
     let logins = facts.logins.iter().filter(|login| login.user.starts_with(OURS));
     let taken: Vec<String> = databases.chain(logins.map(|login| format!("{}@{}", login.user, login.host))).collect();
-    Finding::about(true, &taken, "names that Regent needs for its own", "rename or drop them")
+    Finding::about(true, &taken, "names that Regent reserves", "rename or drop them")
 }
 
 fn plugins(kind: EngineKind, facts: &Facts) -> Vec<Finding> {
@@ -176,7 +183,7 @@ fn plugins(kind: EngineKind, facts: &Facts) -> Vec<Finding> {
         .filter(|plugin| plugin.installed)
         .map(|plugin| plugin.name.clone())
         .collect();
-    all.extend(Finding::about(true, &old, "old plugins that keep Regent's from being loaded", "UNINSTALL PLUGIN each"));
+    all.extend(Finding::about(true, &old, "old plugins that prevent Regent's from loading", "UNINSTALL PLUGIN each"));
     let by_settings: Vec<String> = facts
         .plugins
         .iter()
@@ -187,8 +194,8 @@ fn plugins(kind: EngineKind, facts: &Facts) -> Vec<Finding> {
     all.extend(Finding::about(
         true,
         &by_settings,
-        "plugins that only the old settings load (plugin_load, plugin_load_add)",
-        "take them out there, restart, and INSTALL PLUGIN … SONAME '…': the data know of them then",
+        "plugins that only the old configuration loads (plugin_load, plugin_load_add)",
+        "remove them there, restart, and run INSTALL PLUGIN … SONAME '…' to register them in the data directory",
     ));
     all
 }
@@ -202,20 +209,23 @@ fn variables(kind: EngineKind, facts: &Facts) -> Vec<Finding> {
         ));
     }
     if facts.variable("innodb_fast_shutdown") == "2" {
-        all.push(Finding::refuse("innodb_fast_shutdown=2 stops it as a crash would", "SET GLOBAL innodb_fast_shutdown = 1"));
+        all.push(Finding::refuse(
+            "innodb_fast_shutdown=2 makes a shutdown equivalent to a crash",
+            "SET GLOBAL innodb_fast_shutdown = 1",
+        ));
     }
     let log = facts.variable("log_bin_basename");
     if !log.is_empty() && !log.starts_with(facts.variable("datadir").trim_end_matches('/')) {
         all.push(Finding::tell(
             format!("its old binary logs stay where they are ({log}.*)"),
-            "remove them once you need them no more",
+            "remove them when you no longer need them",
         ));
     }
     match kind {
         EngineKind::Mysql if facts.variable("gtid_mode") != "ON" && facts.variable("enforce_gtid_consistency") != "ON" => {
             all.push(Finding::tell(
-                "transactions get GTIDs from now on: a few statements are refused then (temporary tables made in a transaction, and one \
-                 that changes InnoDB and other tables)",
+                "GTIDs will be enabled, so some statements will be refused (creating temporary tables in a transaction, \
+                 and changing InnoDB and other tables together)",
                 "SET GLOBAL enforce_gtid_consistency = WARN on the old server names them in its log",
             ));
         }
@@ -278,7 +288,7 @@ mod tests {
 
     #[test]
     fn a_replica_of_something_else_is_refused() {
-        says(EngineKind::Mysql, &Facts { sources: names(&["db0"]), ..Facts::default() }, "follows another server: db0");
+        says(EngineKind::Mysql, &Facts { sources: names(&["db0"]), ..Facts::default() }, "replicates from another server: db0");
     }
 
     #[test]

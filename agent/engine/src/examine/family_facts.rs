@@ -116,7 +116,7 @@ const BEYOND: &str =
 
 impl Facts {
     pub(super) async fn read(kind: EngineKind, access: &Access) -> Result<Self, EngineError> {
-        let call = Call::new("ask the old server", LIMIT);
+        let call = Call::new("query the old server", LIMIT);
         let socket = access.directory.join(&access.socket);
         let target = Target::new("localhost", 3306, &access.user, &access.password).by_socket(&socket);
         // On a socket `caching_sha2_password` expects the plain password at the first login, and sqlx sends that only over TLS.
@@ -294,13 +294,13 @@ fn closed(error: EngineError, user: &str) -> EngineError {
         return error;
     }
     let detail = format!(
-        "the server does not let {user} in by its socket ({}): give an account that has all rights by --login NAME --password-file FILE",
+        "{user} cannot log in through the socket ({}): pass an account with all privileges as --login NAME --password-file FILE",
         error.detail
     );
     EngineError::new(error.doing, Fault::Refused, detail)
 }
 
 fn lacks_rights(error: EngineError) -> EngineError {
-    let detail = format!("the account may not see everything ({}): give one that has all rights by --login NAME", error.detail);
+    let detail = format!("the account lacks privileges ({}): pass one with all privileges as --login NAME", error.detail);
     EngineError::new(error.doing, Fault::Refused, detail)
 }

@@ -29,9 +29,10 @@ const OF_THE_DUMP: [(&str, &str); 2] = [("innodb_page_size", "16384"), ("lower_c
 /// MariaDB's old server is no member, and may be older than any: it need only have what the dump and its closing ask for.
 const OLDEST_DUMPED: Version = Version(10, 5, 0);
 
-const NO_GTIDS: &str = "members enforce what GTIDs need: SET PERSIST enforce_gtid_consistency = WARN there, and mend what its log names. \
-    With GTIDs a member that is away at the take-over needs no new copy: enforce_gtid_consistency = ON, then gtid_mode = OFF_PERMISSIVE, \
-    ON_PERMISSIVE and, once Ongoing_anonymous_transaction_count is 0, ON; all while it runs";
+const NO_GTIDS: &str = "members enforce GTID consistency: SET PERSIST enforce_gtid_consistency = WARN on the source, and \
+     fix what it logs. With GTIDs, a member that is down during the cutover needs no reclone. To \
+     enable them online: enforce_gtid_consistency = ON, then gtid_mode = OFF_PERMISSIVE, \
+     ON_PERMISSIVE and, once Ongoing_anonymous_transaction_count is 0, ON";
 
 /// Asks everything; `ours`: the accounts of Regent's are those of this cluster, made before.
 pub(crate) async fn examine(
@@ -42,13 +43,15 @@ pub(crate) async fn examine(
     ours: bool,
     place: &Place,
 ) -> Result<Examined, EngineError> {
-    let call = Call::new("ask the server outside", Duration::from_secs(300));
+    let call = Call::new("query the source server", Duration::from_secs(300));
     let mut session = target.connect(&call).await?;
     // At another site it is the account of people's that Regent has made: its agents do what that may not.
     let rights = Some(Rights::ask(&mut session, &call).await?).filter(|rights| rights.is_limited() && !place.is_site);
     let remedy = "GRANT them to it ON *.*, by the provider's first account";
     let lacks = rights.as_ref().map(|rights| rights.lacks(kind)).unwrap_or_default();
-    if let Some(lacks) = Finding::about(true, &lacks, "the login lacks rights by which members copy and receive", remedy) {
+    if let Some(lacks) =
+        Finding::about(true, &lacks, "the login lacks privileges that members need to clone and replicate", remedy)
+    {
         // What it does not see cannot be judged.
         return Ok(Examined { findings: vec![lacks], ..Examined::default() });
     }
@@ -82,12 +85,12 @@ fn of_a_managed_one(closed_by_hand: bool) -> Finding {
     let what = "the login has no SUPER, as with a managed database";
     match closed_by_hand {
         true => Finding::tell(
-            format!("{what}: the members' accounts are made in its binary log, and the first copy is a dump"),
-            "have the provider keep binary logs for longer than that takes",
+            format!("{what}: creating the members' accounts is written to its binary log, and the first copy is a dump"),
+            "set the provider's binary log retention to longer than the dump takes",
         ),
         false => Finding::refuse(
-            format!("{what}, and cannot close it"),
-            "say `closed_by_hand: true` in `move_in`, or name a login that may do everything",
+            format!("{what}, and cannot block writes"),
+            "set `closed_by_hand: true` in `move_in`, or use a login with all privileges",
         ),
     }
 }
@@ -97,46 +100,48 @@ fn judge(kind: EngineKind, facts: &Facts, config: &Config, members: &[MemberId],
     all.extend(Finding::about(
         false,
         &facts.above_fences,
-        "accounts that may write where nobody should, once they are in the cluster",
-        "REVOKE SUPER, CONNECTION_ADMIN, READ_ONLY ADMIN (MariaDB) and SYSTEM_VARIABLES_ADMIN (MySQL) ON *.* from those of applications",
+        "accounts that can bypass read_only, once they are in the cluster",
+        "REVOKE SUPER, CONNECTION_ADMIN, READ_ONLY ADMIN (MariaDB) and SYSTEM_VARIABLES_ADMIN (MySQL) ON *.* from \
+         application accounts",
     ));
     all.extend(Finding::about(
         true,
         &facts.filters,
-        "its binary log leaves databases out, whose writes members would never get",
-        "take these out of its settings, and restart it",
+        "its binary log filters out databases, so members would miss their writes",
+        "remove these from its configuration, and restart it",
     ));
     if !ours {
         all.extend(family::names_of_ours(facts));
     }
     let is = |name: &str, value: &str| facts.variable(name).eq_ignore_ascii_case(value);
     let mut refuse = |wrong: bool, what: String, remedy: &str| all.extend(wrong.then(|| Finding::refuse(what, remedy)));
-    refuse(!facts.is_on("log_bin"), "it writes no binary log".into(), "add log_bin to its settings, and restart it");
+    refuse(!facts.is_on("log_bin"), "binary logging is disabled".into(), "add log_bin to its configuration, and restart it");
     refuse(
         !is("binlog_format", "ROW"),
         "it logs statements, not rows".into(),
         match kind {
             EngineKind::Mariadb => {
-                "binlog_format = ROW in its settings, SET GLOBAL binlog_format = ROW, and let its clients connect anew"
+                "set binlog_format = ROW in its configuration, run SET GLOBAL binlog_format = ROW, and reconnect its clients"
             }
             _ => "SET PERSIST binlog_format = ROW, and let its clients connect anew",
         },
     );
-    refuse(facts.is_on("read_only"), "it takes no writes (read_only)".into(), "name the server that does in `move_in.from`");
+    refuse(facts.is_on("read_only"), "it is not writable (read_only)".into(), "set `move_in.from` to the writable server");
     // A receiver may only wait for its source. What it writes then is in the log, or nowhere.
     let passes_on = facts.is_on("log_slave_updates") || facts.is_on("log_replica_updates");
     refuse(
         !facts.receives.is_empty() || (!facts.sources.is_empty() && !passes_on),
-        format!("it replicates from another server ({}), and members would not get that", facts.sources.join(", ")),
-        "name that one in `move_in.from`; or end it: STOP REPLICA; RESET REPLICA ALL (MariaDB: STOP ALL SLAVES; RESET SLAVE ALL)",
+        format!("it replicates from another server ({}), and members would miss those changes", facts.sources.join(", ")),
+        "set `move_in.from` to that server, or end the replication: STOP REPLICA; RESET REPLICA ALL (MariaDB: STOP ALL \
+         SLAVES; RESET SLAVE ALL)",
     );
     match kind {
         EngineKind::Mariadb => {
             let said = facts.variable("version");
             let is_other = !said.contains("MariaDB");
             let is_old = !is_other && Version::of(said).is_some_and(|version| version < OLDEST_DUMPED);
-            refuse(is_other, format!("it is no server of MariaDB ({said})"), "correct `engine`, or `move_in.from`");
-            refuse(is_old, format!("members read no dump of {said}"), "upgrade it to 10.6 first");
+            refuse(is_other, format!("it is not a MariaDB server ({said})"), "correct `engine`, or `move_in.from`");
+            refuse(is_old, format!("members cannot load a dump of {said}"), "upgrade it to 10.6 first");
         }
         _ => {
             let verdict = versions::judge(kind, facts.variable("version"));
@@ -153,8 +158,8 @@ fn judge(kind: EngineKind, facts: &Facts, config: &Config, members: &[MemberId],
         .collect();
     refuse(
         !missing.is_empty(),
-        format!("a copy cannot be opened without these settings: {}", missing.join(", ")),
-        "say them in `database.server_settings` of all members",
+        format!("a clone cannot start without these settings: {}", missing.join(", ")),
+        "add them to `database.server_settings` on all members",
     );
     all.extend(if kind == EngineKind::Mariadb { of_mariadb(facts, members) } else { of_mysql(facts, members) });
     all
@@ -176,7 +181,7 @@ fn of_mysqls_dump(facts: &Facts, config: &Config) -> Vec<Finding> {
     let logins = Finding::about(
         true,
         &shut_out,
-        "accounts that log in by mysql_native_password, which members of a later series do not take",
+        "accounts that use mysql_native_password, which members of a later major version do not accept",
         "ALTER USER … IDENTIFIED WITH caching_sha2_password BY …; members of 8.4 take it with `mysql_native_password: \"ON\"` in `database.server_settings`",
     );
     logins.into_iter().collect()
@@ -194,10 +199,10 @@ fn by_transaction_id(facts: &Facts) -> Option<Finding> {
 fn of_mysql(facts: &Facts, members: &[MemberId]) -> Vec<Finding> {
     let (mode, server_id) = (facts.variable("gtid_mode"), facts.variable("server_id"));
     let no_gtids = (facts.is_on("log_bin") && !mode.eq_ignore_ascii_case("ON"))
-        .then(|| Finding::tell(format!("members follow it by file and position, as gtid_mode is {mode}"), NO_GTIDS));
+        .then(|| Finding::tell(format!("members replicate from it by file and position, because gtid_mode is {mode}"), NO_GTIDS));
     let same = (server_id == "0" || members.iter().any(|member| member.0.to_string() == server_id)).then(|| {
         Finding::refuse(
-            format!("its server id is {server_id}, as a member's would be"),
+            format!("its server id is {server_id}, which conflicts with a member's"),
             "SET PERSIST server_id = 4000 on it; or give the members other ids in the settings (`member.id`, `members`)",
         )
     });
@@ -217,12 +222,12 @@ fn of_mariadb(facts: &Facts, members: &[MemberId]) -> Vec<Finding> {
     if same {
         all.push(Finding::refuse(
             format!("its clients write under the server id of a member ({server_id} is its own)"),
-            "give the members other ids in the settings, 101 and up (`member.id`, `members`); or write server_id = 4000 into its settings, \
-             and restart it",
+            "configure other member IDs, 101 and up (`member.id`, `members`); or set server_id = 4000 on the source, and \
+             restart it",
         ));
     }
     if facts.is_on("log_bin") && history.is_empty() {
-        all.push(Finding::refuse("its binary log is empty", "change anything on it, and ask again"));
+        all.push(Finding::refuse("its binary log is empty", "commit any change on it, and retry"));
     }
     all
 }
@@ -247,9 +252,9 @@ mod tests {
         let said = |changed: &[(&str, &str)]| judge(MYSQL, &facts(changed), &config(&[]), &[MemberId(1), MemberId(2)], false);
         assert_eq!(said(&[]), []);
         for (name, value, words) in [
-            ("log_bin", "OFF", "no binary log"),
+            ("log_bin", "OFF", "binary logging is disabled"),
             ("binlog_format", "MIXED", "statements"),
-            ("read_only", "ON", "no writes"),
+            ("read_only", "ON", "not writable"),
             ("server_id", "1", "server id is 1"),
             ("lower_case_table_names", "1", "lower_case_table_names: \"1\""),
         ] {
@@ -312,8 +317,8 @@ mod tests {
             ("server_id", "1", false, "1 is its own"),
             ("server_id", "42", true, "under the server id of a member"),
             ("binlog_format", "MIXED", false, "statements"),
-            ("version", "10.3.39-MariaDB", false, "no dump of 10.3.39"),
-            ("version", "8.4.5", false, "no server of MariaDB"),
+            ("version", "10.3.39-MariaDB", false, "cannot load a dump of 10.3.39"),
+            ("version", "8.4.5", false, "not a MariaDB server"),
             ("wsrep_on", "ON", false, "Galera"),
         ] {
             let all = said(&[(name, value)], at_run_time);

@@ -12,7 +12,7 @@ use crate::mysql_family::session::{Call, literal};
 use crate::traits::*;
 
 const ADOPT: &str = "adopt the data";
-const GIVE_BACK: &str = "give the data back";
+const GIVE_BACK: &str = "undo the adoption";
 
 // === impl Mariadb ===
 

@@ -63,7 +63,7 @@ pub(super) async fn make(host: &dyn Host, config: &Config, doing: &'static str, 
     let places = [format!("--datadir={}", config.data_dir.display()), format!("--tmpdir={}", config.run_dir.display())];
     args.extend(places.clone());
     args.extend(launch::making(config));
-    host.progress(0.1, "making the system tables");
+    host.progress(0.1, "creating the system tables");
     run(host, doing, tool(Tool::MariadbInstallDb, args, MAKE), MAKE).await?;
     // A server in this mode has no network and writes no binlog.
     let script = config.run_dir.join("bootstrap.sql");
@@ -74,7 +74,7 @@ pub(super) async fn make(host: &dyn Host, config: &Config, doing: &'static str, 
         secrets.push(FileContent { path: script.clone(), text: accounts });
         *stdin = Some(script);
     }
-    host.progress(0.7, "making the accounts");
+    host.progress(0.7, "creating the accounts");
     run(host, doing, job, MAKE).await
 }
 
@@ -107,15 +107,15 @@ pub(super) fn donation(config: &Config, stdout: &Path) -> Job {
 
 /// See [`crate::traits::Reclone::reclone`].
 pub(super) async fn reclone(host: &dyn Host, config: &Config, donor: &Donor) -> Result<(), EngineError> {
-    const DOING: &str = "copy the donor";
+    const DOING: &str = "clone the donor";
     let Some(stream) = &donor.stream else {
-        return Err(EngineError::new(DOING, Fault::Refused, "no stream of the donor's donation was opened"));
+        return Err(EngineError::new(DOING, Fault::Refused, "the donor's backup stream was not opened"));
     };
     let free = match ask(host, DOING, Job::Inspect, SHORT_JOB).await? {
         // A complete copy, whose swap was interrupted when the old data were gone.
         Done::Inspected { empty: true, has_new: true, .. } => return Ok(()),
         Done::Inspected { free_bytes, .. } => free_bytes,
-        other => return Err(EngineError::new(DOING, Fault::Tool, format!("an unexpected reply: {other:?}"))),
+        other => return Err(EngineError::new(DOING, Fault::Tool, format!("unexpected reply: {other:?}"))),
     };
     let needed = donor.bytes.map(|bytes| bytes + bytes / 10 + SPARE_BYTES).unwrap_or(SPARE_BYTES);
     if free < needed {
@@ -198,7 +198,7 @@ pub(super) async fn run(host: &dyn Host, doing: &'static str, job: Job, limit: D
             let fault = if full { Fault::DiskFull } else { Fault::Tool };
             Err(EngineError::new(doing, fault, format!("exit code {code}: {}", tail.trim())))
         }
-        other => Err(EngineError::new(doing, Fault::Tool, format!("an unexpected reply: {other:?}"))),
+        other => Err(EngineError::new(doing, Fault::Tool, format!("unexpected reply: {other:?}"))),
     }
 }
 

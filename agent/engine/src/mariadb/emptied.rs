@@ -15,7 +15,7 @@ const LIST: &str = "SELECT table_schema AS db, table_name AS name FROM informati
 pub(super) async fn open(sql: &mut Session, call: &Call) {
     let call = &call.within(STATEMENT.min(call.left() / 2));
     if let Err(failed) = open_all(sql, call).await {
-        tracing::warn!(error = %failed, "tables in memory could not be opened: reading one may part this replica from its primary");
+        tracing::warn!(error = %failed, "cannot open the MEMORY tables: reading one may make this replica diverge from its primary");
     }
 }
 

@@ -117,7 +117,7 @@ impl Health for Mariadb {
     }
 
     async fn review(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.review_now(Call::new("review the tables", deadline)).await
+        self.review_now(Call::new("check the tables", deadline)).await
     }
 
     async fn probe_connect(&self, deadline: Duration) -> Result<(), EngineError> {
@@ -189,7 +189,7 @@ impl Replication for Mariadb {
     }
 
     async fn admit_clients(&self, open: bool, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new(if open { "admit clients" } else { "keep clients out" }, deadline);
+        let call = Call::new(if open { "admit clients" } else { "block clients" }, deadline);
         let mut sql = self.control(&call).await?;
         write::set_door(&mut sql, &call, open).await?;
         if open { Ok(()) } else { write::end_clients(&mut sql, &call).await }
@@ -217,7 +217,7 @@ impl SyncReplication for Mariadb {
     }
 
     async fn set_rule(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("set the rule", deadline);
+        let call = Call::new("set the sync rule", deadline);
         let mut sql = self.control(&call).await?;
         sync::set_rule(&mut sql, &call, rule).await
     }
@@ -252,7 +252,7 @@ impl Reclone for Mariadb {
     }
 
     async fn donates(&self, begins: bool, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("prepare a donation", deadline);
+        let call = Call::new("prepare to serve a clone", deadline);
         receive::apply_alone(&mut *self.control(&call).await?, &call, begins).await
     }
 }
@@ -273,7 +273,7 @@ impl Backup for Mariadb {
     }
 
     async fn keep_log(&self, stored: Option<&crate::Stored>, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("keep the binary logs for the backups", deadline);
+        let call = Call::new("retain the binary logs for archiving", deadline);
         // A connection of its own: the probe of the server's health must not wait behind this.
         log_retention::keep(&mut self.logged.connect(&call).await?, &call, &self.config, &self.logs, stored).await
     }
@@ -335,7 +335,7 @@ impl Tls for Mariadb {
     }
 
     async fn demand_tls(&self, _host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("change how members are let in", deadline);
+        let call = Call::new("change member authentication", deadline);
         Ok(tls::demand(&mut *self.control(&call).await?, &call, demand).await?)
     }
 }
@@ -343,7 +343,7 @@ impl Tls for Mariadb {
 #[async_trait]
 impl BinlogReplication for Mariadb {
     async fn keep_places(&self, outside: usize, deadline: Duration) -> Result<(), EngineError> {
-        self.places.keep(&self.control, outside, &Call::new("keep places for replicas", deadline)).await
+        self.places.keep(&self.control, outside, &Call::new("reserve connection slots for replicas", deadline)).await
     }
 
     async fn delay_commits(&self, delay: Duration, deadline: Duration) -> Result<(), EngineError> {
@@ -358,7 +358,7 @@ impl BinlogReplication for Mariadb {
         if !runs_on {
             return Ok(());
         }
-        let call = Call::new("leave the server to another agent", deadline);
+        let call = Call::new("hand the server over to another agent", deadline);
         self.brake.set(&self.control, Duration::ZERO, &call).await?;
         self.places.keep(&self.control, 0, &call).await
     }
@@ -367,6 +367,6 @@ impl BinlogReplication for Mariadb {
 #[async_trait]
 impl ProxyProtocol for Mariadb {
     async fn takes_origins(&self, member: MemberId, at: (&str, u16), deadline: Duration) -> Result<bool, EngineError> {
-        self.takes_ours(member, at, Call::new("ask whether the server takes clients' addresses", deadline)).await
+        self.takes_ours(member, at, Call::new("check the server's PROXY protocol support", deadline)).await
     }
 }

@@ -46,8 +46,8 @@ const UNLOCK: &str = "UPDATE mysql.global_priv p JOIN regent.closed c ON c.User 
     SET p.Priv = JSON_REMOVE(p.Priv, '$.account_locked'); FLUSH PRIVILEGES; SET GLOBAL read_only = OFF";
 const NO_MARK: &str = "DROP TABLE IF EXISTS regent.closed_events; DROP TABLE IF EXISTS regent.closed";
 
-const TO_DO: &str = "people close it themselves (`move_in.closed_by_hand`): SET GLOBAL read_only = ON, GLOBAL event_scheduler = OFF \
-    (or the same by its provider), end all of its clients, then take over";
+const TO_DO: &str = "block writes manually (`move_in.closed_by_hand`): SET GLOBAL read_only = ON, GLOBAL \
+     event_scheduler = OFF (or through its provider), disconnect all clients, then repeat the cutover";
 
 /// Accounts, not roles, whom nobody has locked.
 pub(super) const OPEN: &str =
@@ -113,7 +113,7 @@ impl Server {
         let connected = self.connect_to_change(call).await?;
         match permit.holds().await {
             true => Ok(connected),
-            false => Err(call.error(Fault::Refused, "another agent decides by now")),
+            false => Err(call.error(Fault::Refused, "another agent is now the coordinator")),
         }
     }
 
@@ -122,7 +122,7 @@ impl Server {
         let now = session.row(call, LOOK).await?.unwrap_or_default();
         let receives = session.rows(call, "SHOW ALL SLAVES STATUS").await?;
         if receives.iter().any(|row| row.text("Slave_IO_Running") != "No" || row.text("Slave_SQL_Running") == "Yes") {
-            let words = "it receives from another server, whose writes nobody could stop here: STOP ALL SLAVES first";
+            let words = "it replicates from another server, whose writes cannot be blocked here: STOP ALL SLAVES first";
             return Err(call.error(Fault::Refused, words));
         }
         Ok(now)
@@ -131,7 +131,7 @@ impl Server {
     async fn shut(&self, session: &mut Session, call: &Call) -> Result<Position, EngineError> {
         let now = Self::look_alone(session, call).await?;
         if now.flag("shut") && !now.flag("closed") {
-            let words = "somebody else has closed it (read_only): SET GLOBAL read_only = OFF, and take over then";
+            let words = "read_only was set outside Regent: SET GLOBAL read_only = OFF, then repeat the cutover";
             return Err(call.error(Fault::Refused, words));
         }
         // First: an attempt that fails may leave it half closed, and is taken back by that.
@@ -140,7 +140,7 @@ impl Server {
         self.keep_shut(session, call, now.flag("events")).await?;
         let last = session.row(call, LOOK).await?.unwrap_or_default();
         if !last.flag("shut") || !last.flag("closed") {
-            return Err(call.error(Fault::Refused, "somebody has opened it at the same time"));
+            return Err(call.error(Fault::Refused, "another session re-enabled writes concurrently"));
         }
         Ok(Position::Mariadb(parse(last.text("state"))?))
     }
@@ -161,7 +161,7 @@ impl Server {
                 let _gone = session.run(call, &format!("KILL CONNECTION {}", other.text("id"))).await;
             }
             if call.left() < LOOK_AGAIN * 2 {
-                return Err(call.error(Fault::Timeout, "sessions of its clients do not end"));
+                return Err(call.error(Fault::Timeout, "its client sessions did not end"));
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
@@ -172,7 +172,7 @@ impl Server {
 #[async_trait]
 impl ExternalServer for Server {
     async fn examine(&self, members: &[MemberId]) -> Result<Examined, EngineError> {
-        let call = Call::new("ask the server outside", CHANGES);
+        let call = Call::new("query the source server", CHANGES);
         let ours = format!(
             "SELECT COUNT(*) AS ours FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = 'regent' AND SCHEMA_COMMENT = {}",
             literal(&remark(&self.config.cluster))
@@ -182,7 +182,7 @@ impl ExternalServer for Server {
     }
 
     async fn admit(&self, members: &[MemberId]) -> Result<(), EngineError> {
-        let call = Call::new("make accounts on the server outside", CHANGES);
+        let call = Call::new("create accounts on the source server", CHANGES);
         let (mut session, is_logged) = self.connect_to_change(&call).await?;
         let admit = match (self.place.is_site, is_logged) {
             (true, _) => accounts::admit_member_everywhere,
@@ -198,11 +198,11 @@ impl ExternalServer for Server {
     }
 
     async fn look(&self, deadline: Duration) -> Result<Look, EngineError> {
-        let call = Call::new("look at the server outside", deadline);
+        let call = Call::new("inspect the source server", deadline);
         let mut session = self.looks.lock(&call).await.map_err(|failed| self.named(failed))?;
         let row = session.row(&call, LOOK).await?.unwrap_or_default();
         let (shut, closed, by_hand) = (row.flag("shut"), row.flag("closed"), self.place.closed_by_hand);
-        let trouble = "it takes no writes (read_only): name the server that does in `move_in.from`";
+        let trouble = "it is not writable (read_only): set `move_in.from` to the writable server";
         let to_do = match by_hand {
             true if !shut || row.flag("events") => TO_DO.to_owned(),
             true => unbound::told(&mut session, &call, &self.place.login, &row).await?.unwrap_or_default(),
@@ -229,20 +229,20 @@ impl ExternalServer for Server {
     }
 
     async fn close(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError> {
-        let call = Call::new("close the server outside", deadline);
+        let call = Call::new("block writes on the source server", deadline);
         let (mut session, is_logged) = self.change(&call, permit).await?;
         // At another site all is logged, whatever the login may do.
         let is_limited = if self.place.is_site { Rights::ask(&mut session, &call).await?.is_limited() } else { is_logged };
         if is_limited {
             // Before anything is made there: it would be history.
-            return Err(call.error(Fault::Refused, "the login has no SUPER, and cannot close it: have it stopped"));
+            return Err(call.error(Fault::Refused, "the login has no SUPER, and cannot block writes: stop the server"));
         }
         self.shut(&mut session, &call).await
     }
 
     /// `read_only` binds neither who has all rights nor a statement that has begun: nobody may be there.
     async fn closed(&self, deadline: Duration) -> Result<Position, EngineError> {
-        let call = Call::new("see that nobody writes to the server outside", deadline);
+        let call = Call::new("verify that writes have stopped on the source server", deadline);
         let mut session = self.connect(&call).await?;
         let mut others = format!("{OTHERS} AND user <> {}", literal(&self.place.login));
         if Rights::ask(&mut session, &call).await?.is_limited() {
@@ -262,7 +262,7 @@ impl ExternalServer for Server {
             }
             let there = session.rows(&call, &others).await?.len();
             if there > 0 {
-                return Err(call.error(Fault::Refused, format!("{there} of its clients are there still: {TO_DO}")));
+                return Err(call.error(Fault::Refused, format!("{there} of its clients are still connected: {TO_DO}")));
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
@@ -271,7 +271,7 @@ impl ExternalServer for Server {
 
     /// A restart has forgotten `read_only`.
     async fn keep_out(&self, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("keep clients out of the old server", deadline);
+        let call = Call::new("block clients on the old server", deadline);
         let (mut session, _) = self.connect_to_change(&call).await?;
         let now = session.row(&call, LOOK).await?.unwrap_or_default();
         if now.flag("closed") && (!now.flag("shut") || now.flag("events")) {
@@ -282,7 +282,7 @@ impl ExternalServer for Server {
     }
 
     async fn open(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("open the server outside", deadline);
+        let call = Call::new("unblock the source server", deadline);
         let (mut session, _) = self.change(&call, permit).await?;
         let now = session.row(&call, LOOK).await?.unwrap_or_default();
         if !now.flag("closed") {

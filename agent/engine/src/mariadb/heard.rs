@@ -60,7 +60,7 @@ impl Mariadb {
             unapplied: (channel.delay_seconds == 0).then(|| state::short_of(&now.slave_pos, &channel.received)),
             unapplied_bytes: channel.unapplied_bytes.filter(|_| channel.delay_seconds == 0 && !applied),
             error: match channel.error() {
-                none if none.is_empty() && channel.connected() && !channel.applier => "the applier does not run".to_owned(),
+                none if none.is_empty() && channel.connected() && !channel.applier => "the applier is not running".to_owned(),
                 error => error,
             },
             diverged: channel.diverged(),

@@ -42,7 +42,7 @@ pub(super) async fn release(mut lock: Session, sql: &mut Session, call: &Call, s
     }
     // The end of its session is the end of the lock, too.
     if let Err(error) = lock.run(call, "UNLOCK TABLES").await {
-        tracing::debug!(%error, "the lock has gone with its session");
+        tracing::debug!(%error, "the lock was lost with its session");
     }
     Ok(())
 }
@@ -54,7 +54,7 @@ async fn end_writers(sql: &mut Session, call: &Call) -> Result<(), EngineError> 
             return Ok(());
         }
         if call.left().is_zero() {
-            return Err(call.error(Fault::Timeout, "sessions that would write do not end"));
+            return Err(call.error(Fault::Timeout, "writing sessions did not end"));
         }
         end(sql, call, "CONNECTION", &sessions).await?;
         tokio::time::sleep(LOOK).await;

@@ -17,7 +17,7 @@ const MARKER_WAIT: Duration = Duration::from_secs(24 * 3600);
 impl Mariadb {
     /// See [`crate::traits::SyncReplication::confirm_rule`].
     pub(super) async fn prove_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
-        let call = Call::new("confirm the rule", deadline);
+        let call = Call::new("confirm the sync rule", deadline);
         let late = || call.error(Fault::Timeout, "no replica acknowledged the marker in time");
         let Ok(mut pending) = tokio::time::timeout_at(call.until, self.marker.lock()).await else { return Err(late()) };
         if let Some(earlier) = pending.as_mut() {

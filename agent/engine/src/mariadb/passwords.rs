@@ -20,13 +20,13 @@ impl Passwords for Mariadb {
 
     async fn change(&self, to: [&str; 2], deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("change the passwords", deadline);
-        let late = || call.error(Fault::Refused, "another write of the agent's own is under way");
+        let late = || call.error(Fault::Refused, "another agent write is in progress");
         // `read_only` does not bind the agent: no write of its own may come after a demotion.
         let _turn = tokio::time::timeout_at(call.until, self.logged_write.lock()).await.map_err(|_| late())?;
         let mut session = self.logged.connect(&call).await?;
         let writable = session.is_writable(&call).await?;
         if !writable {
-            return Err(call.error(Fault::ReadOnly, "the server is no primary any more"));
+            return Err(call.error(Fault::ReadOnly, "the server is no longer the primary"));
         }
         let [agent, member] = to.map(|password| hash(&Secret::new(password)));
         // As rows, for no policy for passwords, here or on a replica, may refuse them; as statements, for a replica that lacks a row.
@@ -41,7 +41,7 @@ impl Passwords for Mariadb {
     }
 
     async fn takes(&self, admin: &str, deadline: Duration) -> Result<bool, EngineError> {
-        let call = Call::new("try the new password", deadline);
+        let call = Call::new("test the new password", deadline);
         match Target::new("127.0.0.1", self.config.admin_port, ADMIN, &Secret::new(admin)).without_tls().connect(&call).await {
             Ok(_) => Ok(true),
             Err(refused) if refused.error.fault == Fault::Denied => Ok(false),

@@ -43,7 +43,7 @@ pub(super) async fn freeze(sql: &mut Session, call: &Call, reach: Option<&Positi
     let (now, unfit) = match drain(sql, call, APPLY).await {
         Ok(now) => {
             let delayed = now.channel.as_ref().is_some_and(|channel| channel.delay_seconds > 0);
-            (now, delayed.then(|| Unfit::For("it is delayed on purpose".to_owned())))
+            (now, delayed.then(|| Unfit::For("delayed replication is configured".to_owned())))
         }
         Err(error) if error.fault == Fault::Refused => {
             end_lockers(sql, call).await?;
@@ -61,7 +61,7 @@ pub(super) async fn freeze(sql: &mut Session, call: &Call, reach: Option<&Positi
         Err(error) => return Err(error),
     };
     if now.channel.as_ref().is_some_and(|channel| !channel.receiver_stopped()) {
-        return Err(call.error(Fault::Server, "the receiver was started again by somebody else"));
+        return Err(call.error(Fault::Server, "the receiver was restarted outside Regent"));
     }
     Ok(Held { position: now.held()?, origin: now.server_id, unfit })
 }
@@ -77,7 +77,7 @@ async fn carry_on(sql: &mut Session, call: &Call) -> Result<Snapshot, EngineErro
         Ok(()) => Ok(Snapshot::read(sql, call).await?),
         // It holds what it held: nothing is received any more.
         Err(error) => {
-            tracing::warn!(%error, "what was received is not applied");
+            tracing::warn!(%error, "the relay log is not fully applied");
             Ok(now)
         }
     }
@@ -90,7 +90,7 @@ async fn end_lockers(sql: &mut Session, call: &Call) -> Result<(), EngineError> 
          JOIN information_schema.innodb_trx t ON t.trx_id = w.blocking_trx_id \
          JOIN information_schema.processlist p ON p.id = t.trx_mysql_thread_id WHERE p.user <> 'system user' LIMIT 1";
     if sql.row(call, waits).await?.is_some() {
-        tracing::warn!("Locks of clients keep this replica from applying what it holds: their sessions are ended");
+        tracing::warn!("Terminating client sessions whose locks block the applier on this replica");
         end_clients(sql, call).await?;
     }
     Ok(())
@@ -161,7 +161,8 @@ pub(super) async fn follow(sql: &mut Session, call: &Call, config: &Config, upst
     config.wire.follows(upstream.member);
     let trust = config.wire.trust(upstream.member);
     if upstream.member.is_outside() && trust.verified && !trust.named && !trust.is_carried() {
-        let why = "a server of the other site has a certificate without its address, and cannot be verified: `regentctl list` there names it";
+        let why = "cannot verify a server of the other site, because its certificate lacks its address: `regentctl list` there \
+             names it";
         return Err(call.error(Fault::Refused, why));
     }
     let upstream = &tls::near(config, EngineKind::Mariadb, upstream, call)?;
@@ -185,12 +186,14 @@ pub(super) async fn follow(sql: &mut Session, call: &Call, config: &Config, upst
             return Ok(sql.run(call, "START SLAVE SQL_THREAD").await?);
         }
         if channel.applier && channel.user == receiver_account(config.member, upstream.acknowledges) {
-            tracing::debug!(upstream = %upstream.member, "the channel is kept, only its receiver starts again");
+            tracing::debug!(upstream = %upstream.member, "keeping the channel and restarting only its receiver");
             return restart_receiver(sql, call, upstream).await;
         }
     }
     if let Some((written, held)) = lacks_own_writes(&now, config.member, upstream.primary_position.as_ref())? {
-        let detail = format!("own write {written} is missing here, where {held} is the newest: a server never receives its own");
+        let detail = format!(
+            "this server lacks its own write {written} (its newest is {held}), and a server never replicates its own writes"
+        );
         return Err(call.error(Fault::Diverged, detail));
     }
     let mut kept = now;
@@ -198,7 +201,7 @@ pub(super) async fn follow(sql: &mut Session, call: &Call, config: &Config, upst
         point_at(sql, call, config, upstream, &mut kept).await
     } else {
         let primary = upstream.primary_position.as_ref().map(ToString::to_string).unwrap_or_default();
-        Err(call.error(Fault::Diverged, format!("we hold {}, the primary {primary}", kept.executed()?)))
+        Err(call.error(Fault::Diverged, format!("this server is at {}, the primary at {primary}", kept.executed()?)))
     }
 }
 
@@ -283,10 +286,10 @@ async fn point_at(
         })?;
     }
     if now.waits && now.waiting > 0 {
-        return Err(call.error(Fault::Refused, "commits wait for replicas: following would release them"));
+        return Err(call.error(Fault::Refused, "commits are waiting for replicas: starting replication would release them"));
     }
     if now.is_fresh_copy() && upstream.member.is_outside() && upstream.primary_position.is_none() {
-        return Err(call.error(Fault::Refused, "the server outside has not told its history yet"));
+        return Err(call.error(Fault::Refused, "the source server's GTID history is not known yet"));
     }
     let state = match &upstream.primary_position {
         Some(Position::Mariadb(primary)) if now.is_fresh_copy() => {
@@ -358,7 +361,7 @@ async fn watch(sql: &mut Session, call: &Call, upstream: &Upstream) -> Result<()
             return Ok(());
         }
         if watched.left().is_zero() || upstream.superseded.is_cancelled() {
-            tracing::info!(upstream = %upstream.member, error = channel.error(), "the receiver does not stream yet");
+            tracing::info!(upstream = %upstream.member, error = channel.error(), "the receiver is not streaming yet");
             return Ok(());
         }
         // With a stopped applier too, this would discard what was received.

@@ -17,12 +17,12 @@ const RECOVER_AGAIN: Duration = Duration::from_millis(100);
 impl Mariadb {
     /// See [`crate::traits::Lifecycle::recover`].
     pub(super) async fn apply_received(&self, host: &dyn Host, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("recover what was received", deadline);
+        let call = Call::new("recover the relay log", deadline);
         loop {
             match self.recover_once(host, &call).await {
                 // The kept connection was to the server that has ended; or a statement hangs, and another session may not.
                 Err(error) if matches!(error.fault, Fault::Unreachable | Fault::Timeout) && call.left() > RECOVER_AGAIN => {
-                    tracing::warn!(%error, "what was received is not applied yet, trying again");
+                    tracing::warn!(%error, "the relay log is not fully applied yet, trying again");
                     tokio::time::sleep(RECOVER_AGAIN).await;
                 }
                 other => return other,

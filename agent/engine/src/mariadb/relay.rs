@@ -68,7 +68,7 @@ pub(super) async fn replay(sql: &mut Session, call: &Call) -> Result<(), EngineE
         return Ok(());
     }
     emptied::open(sql, call).await;
-    tracing::info!(from = now.slave_pos, to = goal, file, "applying what was received before the server ended");
+    tracing::info!(from = now.slave_pos, to = goal, file, "applying the relay logs from before the restart");
     // One applier thread, and a name for the source's binlog: a parallel applier that starts in the middle of a relay log
     // compares that name, and ends the server with signal 11 when it is empty (11.8.6).
     let from =
@@ -118,7 +118,7 @@ impl Backlog {
         let file = now.channel.as_ref().map_or("", |channel| &channel.relay_log);
         let mut file = file.rsplit('/').next().unwrap_or(file).to_owned();
         if !file.starts_with(RELAY_LOG) {
-            return Err(call.error(Fault::Server, format!("'{file}' is no relay log of ours")));
+            return Err(call.error(Fault::Server, format!("'{file}' is not one of Regent's relay logs")));
         }
         let mut torn = 0;
         loop {
@@ -126,7 +126,7 @@ impl Backlog {
                 Ok(true) => torn = 0,
                 // Of a server that opened no relay log, all are empty, whatever their number.
                 Ok(false) if torn == TORN => {
-                    return Err(call.error(Fault::Server, "the server opened no relay log: its own log says why"));
+                    return Err(call.error(Fault::Server, "the server opened no relay log: see the server log"));
                 }
                 Ok(false) => torn += 1,
                 // "Could not find target log": the last one was read.

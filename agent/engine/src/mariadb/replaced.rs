@@ -39,7 +39,7 @@ pub(super) async fn start(host: &dyn Host, config: &Config, start: Start, succes
     }
     let committed = last_commit(host, config).await?;
     if committed.is_none() {
-        tracing::warn!("InnoDB does not tell its last commit: the server starts with all that it wrote, and is copied anew");
+        tracing::warn!("InnoDB does not report its last commit: the server starts with all its writes, and will be recloned");
     }
     let start = if committed.is_some() { with(committed) } else { start };
     host.ask(Ask::Start(start), READ_LOG).await.map(drop)
@@ -60,7 +60,7 @@ async fn said(host: &dyn Host, args: Vec<String>, limit: Duration) -> Result<Str
     match ask(host, DOING, tool(Tool::Mariadbd, args, limit), limit).await? {
         // A crash is left to the start, which tells why. Whoever has ended it wants no start.
         Done::JobDone { code, tail } if code >= 0 || tail.contains("got signal") => Ok(tail),
-        _ => Err(EngineError::new(DOING, Fault::Tool, "the server was ended meanwhile")),
+        _ => Err(EngineError::new(DOING, Fault::Tool, "the server was terminated meanwhile")),
     }
 }
 

@@ -60,7 +60,7 @@ impl Mariadb {
         }
         let more = if tables.len() > NAMED { " and others" } else { "" };
         let named = tables[..tables.len().min(NAMED)].join(", ");
-        Err(call.error(Fault::CrashUnsafe, format!("a crash may leave other rows in {named}{more} than replicas have")))
+        Err(call.error(Fault::CrashUnsafe, format!("after a crash, {named}{more} may differ from the replicas")))
     }
 
     async fn without_transactions(&self, sql: &mut Session, call: &Call) -> Result<Vec<String>, EngineError> {

@@ -33,7 +33,7 @@ impl Mariadb {
         // Refused, not late: a demotion of which nothing is known ends with a killed server.
         let _turn = tokio::time::timeout(deadline / 2, self.logged_write.lock())
             .await
-            .map_err(|_| call.error(Fault::Refused, "a write of the agent's own waits for a replica"))?;
+            .map_err(|_| call.error(Fault::Refused, "an agent write is waiting for a replica"))?;
         let mut sql = self.control(&call).await?;
         let events = launch::wants_events(&self.config);
         match write::demote(&mut sql, &call, &self.logged, events).await {
@@ -62,13 +62,13 @@ impl Mariadb {
     fn settle(&self) {
         let (control, events) = (Arc::clone(&self.control), launch::wants_events(&self.config));
         tokio::spawn(async move {
-            let call = Call::new("settle as a primary", CLEAN_UP);
+            let call = Call::new("finish the promotion", CLEAN_UP);
             let settled = match control.lock(&call).await {
                 Ok(mut sql) => write::settle(&mut sql, &call, events).await,
                 Err(error) => Err(error),
             };
             if let Err(error) = settled {
-                tracing::warn!(%error, events, "the old stream may be configured still, and stopped; scheduled events may not run");
+                tracing::warn!(%error, events, "the old replication channel may still be configured, but stopped; scheduled events may not run");
             }
         });
     }

@@ -104,10 +104,10 @@ pub(super) async fn position_under_rule(sql: &mut Session, call: &Call) -> Resul
     let now = Snapshot::read(sql, call).await?;
     let status = sql.row(call, "SHOW GLOBAL STATUS LIKE 'Rpl\\_semi\\_sync\\_master\\_status'").await?;
     if now.read_only {
-        return Err(call.error(Fault::ReadOnly, "only a serving primary has a rule"));
+        return Err(call.error(Fault::ReadOnly, "only a serving primary has a sync rule"));
     }
     if !now.waits || !status.is_some_and(|row| row.flag("Value")) {
-        return Err(call.error(Fault::Refused, "no rule is in force"));
+        return Err(call.error(Fault::Refused, "no sync rule is in force"));
     }
     Ok(Position::Mariadb(now.executed()?))
 }

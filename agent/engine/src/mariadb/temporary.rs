@@ -37,7 +37,7 @@ impl TemporaryOps for Mariadb {
     }
 
     async fn try_out(&self, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("try the copy", deadline);
+        let call = Call::new("test the copy", deadline);
         temporary::try_out(&mut *self.control(&call).await?, &call, OPEN).await
     }
 
@@ -51,7 +51,7 @@ impl TemporaryOps for Mariadb {
 
     /// Returns when all is applied.
     async fn begin(&self, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("apply the log", deadline);
+        let call = Call::new("apply the binlog", deadline);
         let mut sql = self.control(&call).await?;
         let now = Snapshot::read(&mut sql, &call.within(STATEMENT)).await?;
         if now.is_fresh_copy() {
@@ -80,7 +80,7 @@ impl TemporaryOps for Mariadb {
     }
 
     async fn finish(&self, _host: &dyn Host, _all: &Position, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("end the older life", deadline);
+        let call = Call::new("end the previous data incarnation", deadline);
         Ok(self.control(&call).await?.run(&call, "STOP SLAVE; RESET SLAVE ALL").await?)
     }
 }

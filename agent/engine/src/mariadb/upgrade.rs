@@ -28,17 +28,17 @@ pub(super) async fn where_needed(host: &dyn Host, sql: &mut Session, call: &Call
         Ok(true) => {}
         Ok(false) => return None,
         Err(error) => {
-            tracing::warn!(%error, "Nobody knows of which version the system tables are");
+            tracing::warn!(%error, "The version of the system tables is unknown");
             return None;
         }
     }
-    tracing::info!("The system tables are of another version: running mariadb-upgrade");
+    tracing::info!("The system tables are from another version: running mariadb-upgrade");
     let Err(error) = upgrade(host, config).await else {
-        tracing::info!("The system tables are of the server's version");
+        tracing::info!("The system tables match the server version");
         return None;
     };
     let error = EngineError { detail: format!("{MAY_FAIL}: {}", error.detail), ..unknown() };
-    tracing::error!(%error, "The system tables are of another version still");
+    tracing::error!(%error, "The system tables are still from another version");
     Some(error)
 }
 

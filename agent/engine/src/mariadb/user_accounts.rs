@@ -53,14 +53,14 @@ impl UserAccounts for Mariadb {
     }
 
     async fn end_old_passwords(&self, now: u64, deadline: Duration) -> Result<Option<u64>, EngineError> {
-        let call = Call::new("end old passwords", deadline);
+        let call = Call::new("expire old passwords", deadline);
         let accounts = self.accounts_where(&format!("JSON_EXISTS(Priv, '$.{OLD}')"), &call).await?;
         let (over, later): (Vec<&Row>, Vec<&Row>) =
             accounts.iter().partition(|account| account.number("until").is_none_or(|until| until <= now));
         if !over.is_empty() {
             self.write_accounts(over.iter().map(|account| forget(account)).collect(), &call).await?;
             let names: Vec<&str> = over.iter().map(|account| account.text("name")).collect();
-            tracing::info!(accounts = names.join(", "), "The old passwords are good no more");
+            tracing::info!(accounts = names.join(", "), "The old passwords have expired");
         }
         Ok(later.iter().filter_map(|account| account.number("until")).min())
     }
@@ -74,13 +74,13 @@ impl Mariadb {
 
     /// As rows, for the policies of a replica may refuse a hash.
     async fn write_accounts(&self, changes: Vec<String>, call: &Call) -> Result<(), EngineError> {
-        let late = || call.error(Fault::Refused, "another write of the agent's own is under way: try again");
+        let late = || call.error(Fault::Refused, "another agent write is in progress: try again");
         // `read_only` does not bind the agent: no write of its own may come after a demotion.
         let _turn = tokio::time::timeout_at(call.until, self.logged_write.lock()).await.map_err(|_| late())?;
         let mut session = self.logged.connect(call).await?;
         let writable = session.is_writable(call).await?;
         if !writable {
-            return Err(call.error(Fault::ReadOnly, "the server is no primary any more"));
+            return Err(call.error(Fault::ReadOnly, "the server is no longer the primary"));
         }
         let all: String = changes.iter().map(|change| format!("{change}; ")).collect();
         // Said again, too: the last attempt may have ended before it.
@@ -99,7 +99,7 @@ fn change(account: &Row, wish: &NewPassword, hash: &str) -> Result<Option<String
     let (ours, ways) = (account.optional("place").is_some(), account.number("ways").unwrap_or(0));
     if account.text("plugin") != PLUGIN || (ways > 0 && !ours) {
         return Err(refused(format!(
-            "'{name}'@'{}' logs in by more or by something else than a password ({PLUGIN}), which Regent cannot change",
+            "'{name}'@'{}' uses authentication other than a password alone ({PLUGIN}), which Regent cannot change",
             account.text("host")
         )));
     }

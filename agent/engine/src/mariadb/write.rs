@@ -63,7 +63,7 @@ pub(super) async fn promote(sql: &mut Session, call: &Call, rule: &SyncRule) -> 
     );
     let rows = sql.rows(call, &batch).await?;
     if rows.last().is_none_or(|row| row.flag("read_only")) {
-        return Err(call.error(Fault::Server, "read_only was switched on by somebody else"));
+        return Err(call.error(Fault::Server, "read_only was switched on outside Regent"));
     }
     Ok(())
 }
@@ -118,7 +118,7 @@ pub(super) async fn demote(
     clients::close_after_reply(EngineKind::Mariadb, sql, call).await?;
     let now = Snapshot::read(sql, call).await?;
     if !now.read_only {
-        return Err(call.error(Fault::Server, "read_only was switched off by somebody else"));
+        return Err(call.error(Fault::Server, "read_only was switched off outside Regent"));
     }
     Ok((Demoted::Fenced(Position::Mariadb(now.executed()?)), lock))
 }
@@ -139,7 +139,7 @@ async fn end_late_ddl(sql: &mut Session, call: &Call) -> Result<(), EngineError>
             return Ok(());
         }
         if call.left() < DEMOTE_RESERVE / 2 {
-            return Err(reopen(sql, call, "DDL does not end").await);
+            return Err(reopen(sql, call, "DDL is still running").await);
         }
         end(sql, call, "QUERY", &late).await?;
         tokio::time::sleep(LOOK).await;
@@ -158,7 +158,7 @@ async fn end_xa_clients(sql: &mut Session, call: &Call) -> Result<(), EngineErro
     let ids: Vec<&str> = sessions.iter().map(|row| row.text("id")).chain(["0"]).collect();
     while sql.row(call, &format!("SELECT id {CLIENTS} AND id IN ({})", ids.join(", "))).await?.is_some() {
         if call.left() < DEMOTE_RESERVE / 2 {
-            return Err(reopen(sql, call, "sessions that may use XA do not end").await);
+            return Err(reopen(sql, call, "sessions that may use XA did not end").await);
         }
         tokio::time::sleep(LOOK).await;
     }
@@ -206,7 +206,7 @@ pub(super) async fn soft_fence(
     }
     let now = Snapshot::read(sql, call).await?;
     if !now.read_only {
-        return Err(call.error(Fault::Server, "read_only was switched off by somebody else"));
+        return Err(call.error(Fault::Server, "read_only was switched off outside Regent"));
     }
     if events {
         sql.run(call, "SET GLOBAL event_scheduler=OFF").await?;

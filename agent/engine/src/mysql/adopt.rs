@@ -12,7 +12,7 @@ use crate::mysql_family::session::Call;
 use crate::traits::*;
 
 const ADOPT: &str = "adopt the data";
-const GIVE_BACK: &str = "give the data back";
+const GIVE_BACK: &str = "undo the adoption";
 const OPEN: &str = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF";
 const SHUT: &str = "SET GLOBAL super_read_only = ON";
 

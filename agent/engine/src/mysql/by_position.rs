@@ -24,7 +24,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(5);
 /// The old server after a take-over, if it is still there. The rest of the call is for what follows if not.
 const ANSWERS: Duration = Duration::from_secs(1);
 
-pub(super) const NO_PLACE: &str = "its place in the log of the server outside is not known";
+pub(super) const NO_PLACE: &str = "its position in the source server's binlog is unknown";
 
 /// Whether the last transaction that came whole is still to be applied. They commit in their order.
 const BEHIND: &str = "SELECT s.LAST_QUEUED_TRANSACTION <> '' AND NOT EXISTS (SELECT 1 \
@@ -62,7 +62,8 @@ pub(super) async fn wait_for(reach: &GtidSet, session: &mut Session, call: &Call
 /// Why a member that is beyond the last write is no heir: a log that was reset has begun with lower places.
 pub(super) fn overshoots(state: &State, reach: &Position) -> Option<String> {
     let (place, Position::Mysql(reach)) = (state.place()?, reach) else { return None };
-    let why = "it is beyond the end of the old server's log: take over again; if that log was reset, `regentctl reinit --force` each member";
+    let why = "it is beyond the end of the source server's binlog: repeat the cutover; if that binlog was reset, run `regentctl \
+         reinit --force` for each member";
     (!reach.contains(&place.gtids())).then(|| why.to_owned())
 }
 
@@ -105,7 +106,7 @@ impl Mysql {
             None => {
                 // Any server's log has such a place; only a position tells that it is the same server.
                 if near.primary_position.is_none() {
-                    return Err(call.error(Fault::Refused, "no leader has told yet what the server outside holds"));
+                    return Err(call.error(Fault::Refused, "the Raft leader has not reported the source server's position yet"));
                 }
                 let state = stand_still(session, call).await?;
                 let lost = || call.error(Fault::Diverged, NO_PLACE);
@@ -128,11 +129,11 @@ pub(super) async fn leave(state: &State, primary: &Upstream, session: &mut Sessi
     if lacks && state.channel.as_ref().is_some_and(|channel| channel.applier_on && !channel.diverged()) {
         session.run(call, "SET @started = NOW(6); START REPLICA IO_THREAD").await?;
         if let Err(error) = see_attached(session, &primary.superseded, ANSWERS, call).await {
-            tracing::debug!(%error, "The server outside gives no more");
+            tracing::debug!(%error, "Cannot receive more from the source server");
         }
         let now = State::read(session, call).await?;
         if now.channel.as_ref().is_some_and(|channel| channel.receiver == "ON" || !channel.drained(&now.executed)) {
-            return Err(call.error(Fault::Refused, "it receives the rest of what the server outside wrote, and follows then"));
+            return Err(call.error(Fault::Refused, "it must first receive the rest of the source server's binlog"));
         }
     }
     settle(session, call).await

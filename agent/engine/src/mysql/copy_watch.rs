@@ -60,7 +60,7 @@ impl Mysql {
                 continue;
             }
             if moved.elapsed() > DONOR_WAITS || !self.answers(donor).await {
-                let detail = format!("nothing came from {} for {} s", donor.member, moved.elapsed().as_secs());
+                let detail = format!("no data received from {} for {} s", donor.member, moved.elapsed().as_secs());
                 return EngineError::new(DOING, Fault::Timeout, detail);
             }
             ask_donor_at = Instant::now() + STALLED / 4;

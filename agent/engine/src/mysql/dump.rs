@@ -60,7 +60,7 @@ impl Mysql {
         external_files::look(host, &self.config, DOING).await?;
         host.ask(Ask::Run(Job::RemoveNew), REMOVE).await?;
         let new = beside(&self.config.data_dir, ".new");
-        host.progress(0.0, "making an empty database for the dump");
+        host.progress(0.0, "creating an empty database for the dump");
         self.initialise_directory(host, DOING, &new, first_accounts).await?;
         let fill = Box::pin(async {
             let mut sink = dump::connect_when_ready(&self.admin_port).await?;
@@ -85,7 +85,7 @@ impl Mysql {
         wanted: &Wanted<'_>,
         place: Option<LogPlace>,
     ) -> Result<(), EngineError> {
-        host.progress(0.99, "bringing the system tables to this series");
+        host.progress(0.99, "upgrading the system tables to this major version");
         let own = FileContent {
             path: self.run_file("init.sql"),
             text: accounts::file(&accounts::brought(&self.config, wanted.members)),
@@ -111,7 +111,7 @@ impl Mysql {
             Err(_) => {
                 host.ask(Ask::CancelJob, SMALL).await?;
                 let _cancelled = timeout(SMALL, &mut job).await;
-                Err(EngineError::new(DOING, Fault::Timeout, "the server of the copy does not stop"))
+                Err(EngineError::new(DOING, Fault::Timeout, "the temporary server did not stop"))
             }
         }
     }

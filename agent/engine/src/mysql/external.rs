@@ -38,10 +38,10 @@ const CAN_CLONE: &str =
     "SELECT COUNT(*) AS active FROM information_schema.PLUGINS WHERE PLUGIN_NAME = 'clone' AND PLUGIN_STATUS = 'ACTIVE'";
 
 /// `read_only` alone does not bind who has all rights.
-const TO_DO: &str = "people close it themselves (`move_in.closed_by_hand`): SET PERSIST super_read_only = ON, then take over";
+const TO_DO: &str = "block writes manually (`move_in.closed_by_hand`): SET PERSIST super_read_only = ON, then repeat the cutover";
 
-const TO_DO_MANAGED: &str =
-    "people close it themselves (`move_in.closed_by_hand`): have its provider set read_only or super_read_only, then take over";
+const TO_DO_MANAGED: &str = "block writes manually (`move_in.closed_by_hand`): have its provider set read_only or super_read_only, then repeat \
+     the cutover";
 
 /// By which accounts there are known for this cluster's. Members that began by file and position go on so, whatever `gtid_mode` becomes.
 fn remark(by_position: bool) -> &'static str {
@@ -135,7 +135,7 @@ impl Server {
         if now.optional("appliers").is_some() {
             return Err(call.error(
                 Fault::Refused,
-                "it receives from another server, whose writes nobody could stop here: STOP REPLICA first",
+                "it replicates from another server, whose writes cannot be blocked here: STOP REPLICA first",
             ));
         }
         Ok(now)
@@ -144,10 +144,8 @@ impl Server {
     async fn shut(&self, session: &mut Session, call: &Call) -> Result<Position, EngineError> {
         let now = Self::look_alone(session, call).await?;
         if now.flag("shut") && !now.flag("closed") {
-            return Err(call.error(
-                Fault::Refused,
-                "somebody else has closed it (read_only): SET GLOBAL read_only = OFF, and take over then",
-            ));
+            return Err(call
+                .error(Fault::Refused, "read_only was set outside Regent: SET GLOBAL read_only = OFF, then repeat the cutover"));
         }
         if !now.flag("closed") {
             // First: an attempt that fails may leave it half closed, and is taken back by that.
@@ -168,7 +166,7 @@ impl Server {
         let left = format!("SELECT 1 FROM performance_schema.processlist WHERE ID IN (0, {}) LIMIT 1", others.join(", "));
         while !others.is_empty() && session.row(call, &left).await?.is_some() {
             if call.left() < LOOK_AGAIN * 2 {
-                return Err(call.error(Fault::Timeout, "sessions of other agents do not end"));
+                return Err(call.error(Fault::Timeout, "sessions of other agents did not end"));
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
@@ -183,14 +181,14 @@ impl Server {
 #[async_trait]
 impl ExternalServer for Server {
     async fn examine(&self, members: &[MemberId]) -> Result<Examined, EngineError> {
-        let call = Call::new("ask the server outside", CHANGES);
+        let call = Call::new("query the source server", CHANGES);
         let sql = "SELECT COUNT(*) > 0 AS ours FROM information_schema.USER_ATTRIBUTES WHERE USER LIKE 'regent%' AND ATTRIBUTE LIKE '%moves in%'";
         let ours = self.ask(&call).await?.row(&call, sql).await?.unwrap_or_default().flag("ours");
         family_outside::examine(EngineKind::Mysql, &self.target, &self.config, members, ours, &self.place).await
     }
 
     async fn admit(&self, members: &[MemberId]) -> Result<(), EngineError> {
-        let call = Call::new("make accounts on the server outside", CHANGES);
+        let call = Call::new("create accounts on the source server", CHANGES);
         if self.place.is_site {
             let accounts = members.iter().flat_map(|member| accounts::replication(*member, &self.config.replication_password));
             // That a member was locked out here, when this cluster served, went there with a copy.
@@ -210,7 +208,7 @@ impl ExternalServer for Server {
             && !session.row(&call, CAN_CLONE).await?.unwrap_or_default().flag("active")
             && let Err(failed) = session.run(&call, "INSTALL PLUGIN clone SONAME 'mysql_clone.so'").await
         {
-            tracing::info!(error = %failed, "The server outside gives no clones");
+            tracing::info!(error = %failed, "The source server cannot be cloned");
         }
         let lines = accounts::brought(&self.config, members).join("; ");
         let remark = format!("ALTER USER 'regent'@'localhost' COMMENT {}", literal(remark(by_position)));
@@ -218,11 +216,11 @@ impl ExternalServer for Server {
     }
 
     async fn look(&self, deadline: Duration) -> Result<Look, EngineError> {
-        let call = Call::new("look at the server outside", deadline);
+        let call = Call::new("inspect the source server", deadline);
         let mut session = self.looks.lock(&call).await.map_err(|failed| self.named(failed))?;
         let row = session.row(&call, LOOK).await?.unwrap_or_default();
         let (closed, by_hand) = (row.flag("closed"), self.place.closed_by_hand);
-        let shut = "it takes no writes (read_only): name the server that does in `move_in.from`";
+        let shut = "it is not writable (read_only): set `move_in.from` to the writable server";
         let to_do = if by_hand { Self::to_do(&row, &mut session, &call).await? } else { None };
         Ok(Look {
             position: self.position(&row, &mut session, &call).await?,
@@ -266,16 +264,16 @@ impl ExternalServer for Server {
     }
 
     async fn close(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError> {
-        let call = Call::new("close the server outside", deadline);
+        let call = Call::new("block writes on the source server", deadline);
         let mut session = self.connect(&call).await?;
         if !permit.holds().await {
-            return Err(call.error(Fault::Refused, "another agent decides by now"));
+            return Err(call.error(Fault::Refused, "another agent is now the coordinator"));
         }
         self.shut(&mut session, &call).await
     }
 
     async fn closed(&self, deadline: Duration) -> Result<Position, EngineError> {
-        let call = Call::new("see that nobody writes to the server outside", deadline);
+        let call = Call::new("verify that writes have stopped on the source server", deadline);
         let mut session = self.ask(&call).await?;
         let mut last = Row::default();
         // What the first look tells may be older than the end of writes.
@@ -294,10 +292,10 @@ impl ExternalServer for Server {
     }
 
     async fn open(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("open the server outside", deadline);
+        let call = Call::new("unblock the source server", deadline);
         let mut session = self.ask(&call).await?;
         if !permit.holds().await {
-            return Err(call.error(Fault::Refused, "another agent decides by now"));
+            return Err(call.error(Fault::Refused, "another agent is now the coordinator"));
         }
         if session.row(&call, LOOK).await?.unwrap_or_default().flag("closed") {
             let open = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF; RESET PERSIST IF EXISTS super_read_only";

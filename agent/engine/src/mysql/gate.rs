@@ -41,7 +41,7 @@ pub(super) async fn snapshot(host: &dyn Host, source: &mut Source, by_position: 
     let after = position(&mut source.catalog, &call, by_position).await?;
     source.catalog.run(&call, UNLOCK).await?;
     if after != before {
-        return Err(call.error(Fault::Timeout, "somebody wrote past the locks while the dump began: it begins anew"));
+        return Err(call.error(Fault::Timeout, "a write bypassed the locks at the start of the dump: the dump restarts"));
     }
     Ok(after)
 }
@@ -65,10 +65,10 @@ async fn stop_commits(session: &mut Session, host: &dyn Host) -> Result<(), Engi
         };
         if Instant::now() > until {
             let detail =
-                format!("statements on the server outside run for long without a pause ({who}): a copy begins between them");
+                format!("the source server continuously has long-running statements ({who}): a copy can only start between them");
             return Err(call.error(Fault::Timeout, detail));
         }
-        host.progress(0.0, &format!("waiting for statements on the server outside that run for long ({who})"));
+        host.progress(0.0, &format!("waiting for long-running statements on the source server ({who})"));
         sleep(pause).await;
     }
 }

@@ -26,8 +26,8 @@ impl Mysql {
             return Ok(());
         }
         tracing::warn!(
-            "The init_connect that somebody has set on this server runs for replicas, too, and keeps them out: it does not count. It may \
-             only say how sessions are (SET …)"
+            "Ignoring this server's init_connect: it also runs for replicas and locks them out. It may only set session \
+             variables (SET …)"
         );
         Ok(session.run(call, &format!("SET GLOBAL init_connect = {}", literal(wanted(&self.config)))).await?)
     }

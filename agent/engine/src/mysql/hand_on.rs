@@ -25,7 +25,7 @@ impl Mysql {
         let Some(channel) = state.channel.filter(|channel| !channel.source_ca.is_empty()) else { return Ok(()) };
         if !channel.applier_on {
             // A change of source would discard what was received.
-            return Err(call.error(Fault::Refused, "the applier does not run"));
+            return Err(call.error(Fault::Refused, "the applier is not running"));
         }
         // One that is about to stop shows its password to nobody whom it does not verify.
         let goes_on = runs_on && channel.receiver != "OFF" && is_members(&channel.source_ca, &self.config);

@@ -56,7 +56,9 @@ impl LogPlace {
         let server = session.row(call, "SELECT @@server_uuid AS uuid, @@version AS version").await?.unwrap_or_default();
         let log = session.row(call, log_status(EngineKind::Mysql, server.text("version"))).await?;
         let place = log.and_then(|log| Self::new(&counted_as(server.text("uuid")), log.text("File"), log.number("Position")?));
-        place.ok_or_else(|| call.error(Fault::Refused, "it writes no binary log: add log_bin to its settings, and restart it"))
+        place.ok_or_else(|| {
+            call.error(Fault::Refused, "binary logging is disabled: add log_bin to its configuration, and restart it")
+        })
     }
 
     /// The later of the two.

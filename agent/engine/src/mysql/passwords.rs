@@ -34,7 +34,7 @@ impl Passwords for Mysql {
     }
 
     async fn takes(&self, admin: &str, deadline: Duration) -> Result<bool, EngineError> {
-        let call = Call::new("try the new password", deadline);
+        let call = Call::new("test the new password", deadline);
         match Target::new("127.0.0.1", self.config.admin_port, AGENT, &Secret::new(admin)).connect(&call).await {
             Ok(_) => Ok(true),
             Err(refused) if refused.error.fault == Fault::Denied => Ok(false),
@@ -47,7 +47,7 @@ impl Passwords for Mysql {
     }
 
     async fn forget(&self, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("forget the old passwords", deadline);
+        let call = Call::new("discard the old passwords", deadline);
         self.alter(&format!("{OURS}{TWOFOLD}"), &call, |_| "DISCARD OLD PASSWORD".to_owned()).await
     }
 }

@@ -40,11 +40,11 @@ pub(super) async fn end_torn_group(session: &mut Session, call: &Call) -> Result
          JOIN performance_schema.threads t ON t.THREAD_ID = c.THREAD_ID WHERE c.CHANNEL_NAME = ''";
     let row = session.row(call, applier).await?.unwrap_or_default();
     let (Some(id), false) = (row.number("applier"), row.text("torn").is_empty()) else { return Ok(()) };
-    tracing::info!(transaction = row.text("torn"), "received only in part: rolled back");
+    tracing::info!(transaction = row.text("torn"), "rolled back a partly received transaction");
     session.run(call, &format!("KILL {id}")).await?;
     while session.row(call, applier).await?.is_some_and(|row| row.number("applier") == Some(id)) {
         if call.left() < RESERVE {
-            return Err(call.error(Fault::Timeout, "the applier of a transaction that came only in part does not end"));
+            return Err(call.error(Fault::Timeout, "the applier of a partly received transaction did not stop"));
         }
         tokio::time::sleep(LOOK).await;
     }
@@ -82,14 +82,14 @@ impl Mysql {
         );
         let rows = session.rows(call, &sql).await?;
         if rows.last().and_then(|row| row.number("closed")) != Some(0) {
-            return Err(call.error(Fault::Server, "the server is still closed after it was opened"));
+            return Err(call.error(Fault::Server, "the server still blocks writes after they were enabled"));
         }
         self.channel_left.store(state.channel.is_some(), Ordering::Relaxed);
         let mut unlogged = self.unlogged.lock(call).await?;
         unlogged.run(call, accounts::PROBE).await?;
         // The server serves. Whoever lacks an account is let in later, by `include`, and what keeps it out is told there.
         if let Err(error) = self.create_missing_accounts(rule, &mut unlogged, &call.within(ACCOUNTS)).await {
-            tracing::warn!(%error, "accounts of other members are missing still");
+            tracing::warn!(%error, "accounts of other members are still missing");
         }
         Ok(())
     }
@@ -109,7 +109,7 @@ impl Mysql {
         let sql = format!("{start}SELECT WAIT_FOR_EXECUTED_GTID_SET({received}, {wait}) AS late");
         match session.row(call, &sql).await?.and_then(|row| row.number("late")) {
             Some(0) => Ok(()),
-            _ => Err(call.error(Fault::Refused, "the relay log is not applied in time; nothing was opened")),
+            _ => Err(call.error(Fault::Refused, "the relay log was not applied in time; writes were not enabled")),
         }
     }
 
@@ -165,9 +165,9 @@ impl Mysql {
             Ok(Some(row)) if !row.flag("closed") => {
                 let blockers =
                     row.optional("blockers").unwrap_or("a session without a transaction, such as FLUSH TABLES WITH READ LOCK");
-                call.error(Fault::Refused, format!("writes could not be stopped in time; in the way: {blockers}"))
+                call.error(Fault::Refused, format!("writes could not be stopped in time; blocked by: {blockers}"))
             }
-            Ok(_) => call.error(Fault::Server, "writes were half stopped and did not open again"),
+            Ok(_) => call.error(Fault::Server, "writes were partly stopped and could not be enabled again"),
             Err(failed) => failed.into(),
         }
     }

@@ -100,7 +100,7 @@ impl Mysql {
         match host.ask(Ask::Run(job), INITIALISE + SMALL).await? {
             Done::JobDone { code: 0, .. } => Ok(()),
             Done::JobDone { code, tail } => {
-                Err(EngineError::new(doing, tool_fault(&tail), format!("mysqld ended with {code}: {tail}")))
+                Err(EngineError::new(doing, tool_fault(&tail), format!("mysqld exited with {code}: {tail}")))
             }
             other => Err(EngineError::new(doing, Fault::Tool, format!("unexpected reply {other:?}"))),
         }
@@ -120,7 +120,7 @@ impl Mysql {
         if let Some(bytes) = donor.bytes
             && free < bytes.saturating_add(bytes / 20).saturating_add(SPARE_BYTES)
         {
-            let detail = format!("the copy takes {} MiB and {} MiB are free", bytes >> 20, free >> 20);
+            let detail = format!("the copy needs {} MiB and {} MiB are free", bytes >> 20, free >> 20);
             return Err(EngineError::new(DOING, Fault::DiskFull, detail));
         }
         external_files::look(host, &self.config, DOING).await?;
@@ -132,10 +132,12 @@ impl Mysql {
     async fn copy_beside(&self, host: &dyn Host, donor: &Donor, empty: bool) -> Result<(), EngineError> {
         // With files elsewhere the own server is left as it is: until the swap it must be able to go back to them.
         if !empty && external_files::homes(&self.config).is_empty() {
-            host.progress(0.0, "starting the own server as copier");
+            host.progress(0.0, "starting the local server as clone recipient");
             match self.copy_with(host, donor, &self.config.data_dir.clone(), OWN_COPIER_START).await {
                 // A server that never came up: its directory is broken, or its accounts are not ours.
-                Err(CopyError::NoCopier(error)) => tracing::warn!(%error, "the own server is no use, making a scratch one"),
+                Err(CopyError::NoCopier(error)) => {
+                    tracing::warn!(%error, "the local server is unusable, creating a temporary one")
+                }
                 Err(CopyError::Copy(error)) => return Err(error),
                 Ok(()) => return Ok(()),
             }
@@ -145,7 +147,7 @@ impl Mysql {
 
     /// The scratch server lives in `<data>.scratch`, and is gone when the copy is made.
     async fn copy_with_scratch(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        host.progress(0.0, "making a scratch server as copier");
+        host.progress(0.0, "creating a temporary server as clone recipient");
         host.ask(Ask::Run(Job::RemoveScratch), REMOVE).await?;
         let scratch = beside(&self.config.data_dir, ".scratch");
         self.initialise_directory(host, DOING, &scratch, accounts::scratch(&self.config)).await?;
@@ -213,7 +215,7 @@ impl Mysql {
             Err(failed) => Err(failed),
         };
         if let Err(failed) = ended {
-            tracing::warn!(error = %failed, "the copier did not take SHUTDOWN, ending its job");
+            tracing::warn!(error = %failed, "the clone recipient did not accept SHUTDOWN, ending its job");
             let _ = host.ask(Ask::CancelJob, SMALL).await;
         }
     }
@@ -221,7 +223,8 @@ impl Mysql {
     async fn clone_from(&self, session: &mut Session, donor: &Donor) -> Result<(), EngineError> {
         let call = Call::new(DOING, COPY);
         let target = beside(&self.config.data_dir, ".new");
-        let no_way = |error: io::Error| call.error(Fault::Server, format!("relay the copier to {}: {error}", donor.host));
+        let no_way =
+            |error: io::Error| call.error(Fault::Server, format!("relay the clone recipient to {}: {error}", donor.host));
         let carried = self.config.wire.carry(EngineKind::Mysql, donor.member, (&donor.host, donor.port)).map_err(no_way)?;
         let relay = match carried {
             Some(_) => None,
@@ -284,7 +287,7 @@ pub(super) fn copier_ended(ended: Result<Done, EngineError>) -> EngineError {
     match ended {
         Err(error) => error,
         Ok(Done::JobDone { code, tail }) => {
-            EngineError::new(DOING, tool_fault(&tail), format!("mysqld ended with {code}: {tail}"))
+            EngineError::new(DOING, tool_fault(&tail), format!("mysqld exited with {code}: {tail}"))
         }
         Ok(other) => EngineError::new(DOING, Fault::Tool, format!("unexpected reply {other:?}")),
     }
@@ -313,6 +316,6 @@ struct Found {
 async fn inspect(host: &dyn Host) -> Result<Found, EngineError> {
     match host.ask(Ask::Run(Job::Inspect), SMALL).await? {
         Done::Inspected { empty, free_bytes, has_new, .. } => Ok(Found { empty, complete: has_new && empty, free: free_bytes }),
-        other => Err(EngineError::new("look at the data directory", Fault::Tool, format!("unexpected reply {other:?}"))),
+        other => Err(EngineError::new("inspect the data directory", Fault::Tool, format!("unexpected reply {other:?}"))),
     }
 }

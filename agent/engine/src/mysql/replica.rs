@@ -64,7 +64,7 @@ impl Mysql {
         let state = State::read(&mut session, call).await?;
         let waits = state.channel.as_ref().is_some_and(|channel| !channel.applier_on && !channel.drained(&state.executed));
         if waits && let Err(failed) = session.run(call, "START REPLICA SQL_THREAD").await {
-            tracing::warn!(error = %failed, "what was received is not applied yet");
+            tracing::warn!(error = %failed, "the relay log is not fully applied yet");
         }
         Ok(())
     }
@@ -141,7 +141,7 @@ impl Mysql {
         match self.unlogged.lock(call).await?.run(call, "SELECT COUNT(*) FROM regent.probe").await {
             Err(failed) if matches!(failed.number, 1049 | 1146) => {
                 let fault = if state.held().count() == 0 { Fault::Diverged } else { Fault::Foreign };
-                Err(call.error(fault, "the data directory was not made by Regent: it has no table regent.probe"))
+                Err(call.error(fault, "the data directory was not created by Regent: it has no table regent.probe"))
             }
             other => Ok(other?),
         }
@@ -192,7 +192,10 @@ impl Mysql {
             Ok(mut primary) => primary.row(call, sql).await?.unwrap_or_default(),
             // Closed to clients: it is being promoted.
             Err(failed) if failed.number == 3032 => {
-                return Err(call.error(Fault::Refused, "the primary is not open yet and its last report lacks what we hold"));
+                return Err(call.error(
+                    Fault::Refused,
+                    "the primary is not writable yet, and its last report lacks transactions that this server has",
+                ));
             }
             Err(failed) => return Err(failed.into()),
         };
@@ -235,7 +238,7 @@ impl Mysql {
             if !carried {
                 return Err(failed.into());
             }
-            tracing::info!(error = %failed, "the channel came with the copy, making a new one");
+            tracing::info!(error = %failed, "replacing the replication channel that was cloned from the donor");
             let sql = format!(
                 "RESET REPLICA ALL; {flag}; CHANGE REPLICATION SOURCE TO {options}, SOURCE_AUTO_POSITION = 1; START REPLICA"
             );
@@ -249,7 +252,7 @@ impl Mysql {
                 session.run(call, &format!("{flag}; START REPLICA IO_THREAD")).await?;
             }
             let fault = if channel.diverged() { Fault::Diverged } else { Fault::Server };
-            return Err(call.error(fault, format!("the applier does not run: {}", channel.applier_error.1)));
+            return Err(call.error(fault, format!("the applier is not running: {}", channel.applier_error.1)));
         }
         let sql = format!("{flag}; CHANGE REPLICATION SOURCE TO {options}; START REPLICA IO_THREAD");
         Ok(session.run(call, &sql).await?)
@@ -280,7 +283,7 @@ async fn still_applies(state: &State, session: &mut Session, call: &Call) -> Res
     if !channel.applier_on
         && let Err(failed) = session.run(call, "START REPLICA SQL_THREAD").await
     {
-        tracing::warn!(error = %failed, "what was received is not applied yet");
+        tracing::warn!(error = %failed, "the relay log is not fully applied yet");
         return Ok(true);
     }
     let late = match state.is_by_position() {
@@ -299,7 +302,7 @@ async fn still_applies(state: &State, session: &mut Session, call: &Call) -> Res
         return Ok(false);
     }
     if row.number("held_up") != Some(0) {
-        tracing::warn!("Locks of clients keep this replica from applying what it holds: their sessions are ended");
+        tracing::warn!("Terminating client sessions whose locks block the applier on this replica");
         session.run(call, "SET GLOBAL offline_mode = ON").await?;
     }
     Ok(true)

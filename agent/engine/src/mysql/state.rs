@@ -170,7 +170,7 @@ impl State {
         let receiving = state.channel.as_ref().is_some_and(|channel| channel.receiver != "OFF");
         state.acknowledges &= receiving;
         if state.uuid.is_empty() {
-            return Err(call.error(Fault::Server, "the server did not say who it is"));
+            return Err(call.error(Fault::Server, "the server did not report its identity"));
         }
         Ok(state)
     }
@@ -205,7 +205,10 @@ impl State {
         let channel = self.channel.as_ref()?;
         if channel.is_by_position() && channel.refused() {
             // The log there may have begun anew, and all its places be less than this one.
-            return Some(format!("the server outside does not know its place: {}", channel.receiver_error.1));
+            return Some(format!(
+                "the source server does not recognize this replica's binlog position: {}",
+                channel.receiver_error.1
+            ));
         }
         if channel.diverged() && !channel.drained(&self.executed) {
             return self.applier_stopped();
@@ -272,7 +275,7 @@ impl Channel {
 
     fn status(&self, executed: &GtidSet, acknowledges: bool) -> ReceiverStatus {
         let error = match (self.applier_error.0, self.applier_on) {
-            (0, false) if self.receiver == "ON" => "the applier does not run",
+            (0, false) if self.receiver == "ON" => "the applier is not running",
             (0, _) => &self.receiver_error.1,
             _ => &self.applier_error.1,
         };

@@ -49,7 +49,7 @@ pub(super) async fn lock(session: &mut Session, call: &Call) -> Result<Option<&'
     let why = match locked {
         Ok(None) => return Ok(None),
         Ok(Some(why)) => why,
-        Err(failed) if IN_VAIN.contains(&failed.number) => "somebody holds a lock",
+        Err(failed) if IN_VAIN.contains(&failed.number) => "another session holds a lock",
         Err(failed) => return Err(failed.into()),
     };
     // A server that has waited for a table in vain holds the lock all the same.

@@ -60,7 +60,7 @@ impl Mysql {
             0 => !row.flag("enabled"),
             count => row.flag("enabled") && row.number("count") == Some(u64::from(count)),
         };
-        if taken { Ok(()) } else { Err(call.error(Fault::Server, "the server did not keep the rule")) }
+        if taken { Ok(()) } else { Err(call.error(Fault::Server, "the server did not keep the sync rule")) }
     }
 
     /// See [`crate::traits::SyncReplication::confirm_rule`]. The marker has a connection of its own: it may wait long, and `set_rule` must

@@ -37,7 +37,7 @@ impl TemporaryOps for Mysql {
 
     /// A clone of a replica has its channel, and none of its relay logs.
     async fn detach(&self, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("forget the donor's primary", deadline);
+        let call = Call::new("reset the donor's replication settings", deadline);
         Ok(self.unlogged.lock(&call).await?.run(&call, "STOP REPLICA; RESET REPLICA ALL").await?)
     }
 
@@ -47,7 +47,7 @@ impl TemporaryOps for Mysql {
     }
 
     async fn try_out(&self, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("try the copy", deadline);
+        let call = Call::new("test the copy", deadline);
         temporary::try_out(&mut *self.marker.lock(&call).await?, &call, OPEN).await
     }
 
@@ -60,12 +60,12 @@ impl TemporaryOps for Mysql {
     }
 
     async fn begin(&self, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("begin to apply the log", deadline);
+        let call = Call::new("begin to apply the binlog", deadline);
         Ok(self.unlogged.lock(&call).await?.run(&call, BEGIN).await?)
     }
 
     async fn replayed(&self, _host: &dyn Host, deadline: Duration) -> Result<Replayed, EngineError> {
-        let call = Call::new("apply the log", deadline);
+        let call = Call::new("apply the binlog", deadline);
         let mut session = self.status.lock(&call).await?;
         // Before the position: what is applied in between must not look like the end.
         let idle = session.row(&call, IDLE).await?.and_then(|row| row.number("idle")) != Some(0);

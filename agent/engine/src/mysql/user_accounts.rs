@@ -64,7 +64,7 @@ impl UserAccounts for Mysql {
     }
 
     async fn end_old_passwords(&self, now: u64, deadline: Duration) -> Result<Option<u64>, EngineError> {
-        let call = Call::new("end old passwords", deadline);
+        let call = Call::new("expire old passwords", deadline);
         let marked = format!("JSON_CONTAINS_PATH(COALESCE(user_attributes, '{{}}'), 'one', '$.metadata.{UNTIL}')");
         let sql = format!("SELECT {} FROM mysql.user u WHERE {marked}", columns());
         let accounts = self.unlogged.lock(&call).await?.rows(&call, &sql).await?;
@@ -75,7 +75,7 @@ impl UserAccounts for Mysql {
             let (mut session, mut failure) = (self.marker.lock(&call).await?, None);
             for account in over {
                 match session.run(&call, &forget(account)).await {
-                    Ok(()) => tracing::info!(account = account.text("name"), "The old password is good no more"),
+                    Ok(()) => tracing::info!(account = account.text("name"), "The old password has expired"),
                     // The others end all the same.
                     Err(error) => failure = Some(error),
                 }
@@ -108,7 +108,7 @@ fn has(account: &Row, password: &str) -> Result<bool, EngineError> {
     match account.text("plugin") {
         "caching_sha2_password" => Ok(hash::fits(&bytes, password)),
         "mysql_native_password" => Ok(bytes == native_hash(password).as_bytes()),
-        other => Err(refused(format!("{} logs in by {other}, which Regent cannot change", name(account)))),
+        other => Err(refused(format!("{} authenticates with {other}, which Regent cannot change", name(account)))),
     }
 }
 

@@ -58,7 +58,7 @@ pub(super) async fn end_clients(session: &mut Session, call: &Call, config: &Con
         }
         if call.left() < RESERVE {
             session.run(call, &format!("{}; SET GLOBAL read_only = OFF", open_door(config))).await?;
-            let detail = format!("{} sessions of clients do not end, and may decide XA transactions", clients.len());
+            let detail = format!("{} client sessions did not end, and could commit or roll back XA transactions", clients.len());
             return Err(call.error(Fault::Refused, detail));
         }
         clients::kill(EngineKind::Mysql, session, call, clients.iter().filter_map(|row| row.number("id")).collect()).await?;

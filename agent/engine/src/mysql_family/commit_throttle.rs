@@ -62,7 +62,7 @@ impl Brake {
         let (mut known, [count, time]) = (self.known.lock().await, self.names);
         let row = session.row(call, &format!("SELECT @@GLOBAL.{count} AS commits, @@GLOBAL.{time} AS us")).await?;
         let Some((commits, before)) = row.and_then(|row| row.number("commits").zip(row.number("us"))) else {
-            return Err(call.error(Fault::Server, "the server does not tell how long its commits wait"));
+            return Err(call.error(Fault::Server, "the server did not report its commit delay"));
         };
         let is_ours = known.see(commits, before);
         // The mark comes first and goes last.

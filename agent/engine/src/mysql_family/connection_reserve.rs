@@ -67,7 +67,7 @@ impl Places {
         let count = |name: &str| rows.iter().find(|row| row.text("Variable_name") == name)?.number("Value");
         let most = rows.iter().find_map(|row| row.number("most"));
         let (Some(most), Some(taken), Some(refused)) = (most, count("Threads_connected"), count(self.refused)) else {
-            return Err(call.error(Fault::Server, "the server does not tell how many connections it has"));
+            return Err(call.error(Fault::Server, "the server did not report its connection count"));
         };
         // Else they stand outside for another reason.
         let is_full = known.refused.replace(refused).is_some_and(|before| refused > before) && taken + outside as u64 >= most;
@@ -83,10 +83,10 @@ impl Places {
                 tracing::warn!(
                     own,
                     now = next,
-                    "Clients have taken all connections and a replica has none: max_connections is raised for a while"
+                    "Clients use all connection slots and a replica has none: raising max_connections temporarily"
                 );
             } else {
-                tracing::info!(own, "All replicas are in: max_connections is again what it was");
+                tracing::info!(own, "All replicas are connected: max_connections is restored");
             }
         }
         known.raised = (next != own).then_some(Raised { own, to: next });

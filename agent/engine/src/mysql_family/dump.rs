@@ -18,7 +18,7 @@ use crate::config::Secret;
 use crate::error::{EngineError, Fault, last_lines};
 use crate::host::Host;
 
-pub(crate) const DOING: &str = "copy the server outside";
+pub(crate) const DOING: &str = "copy the source server";
 /// Questions.
 pub(crate) const ASKS: Duration = Duration::from_secs(60);
 /// For the new server to start and to get its system tables.
@@ -63,7 +63,7 @@ pub(crate) async fn versions(
     }
     let (own, old) = (own.shown(kind), old.shown(kind));
     let detail =
-        format!("the server outside is {old}, and this member's program {own}: install the same series here, or {later}");
+        format!("the source server is {old}, and this member's binary is {own}: install the same major version here, or {later}");
     Err(EngineError::new(DOING, Fault::Refused, detail))
 }
 
@@ -75,7 +75,7 @@ pub(crate) async fn is_there(host: &dyn Host, bytes: u64) -> Result<bool, Engine
     let free = match host.ask(Ask::Run(Job::Inspect), ASKS).await? {
         Done::Inspected { empty: true, has_new: true, .. } => return Ok(true),
         Done::Inspected { free_bytes, .. } => free_bytes,
-        other => return Err(EngineError::new(DOING, Fault::Tool, format!("an unexpected reply: {other:?}"))),
+        other => return Err(EngineError::new(DOING, Fault::Tool, format!("unexpected reply: {other:?}"))),
     };
     let needed = bytes + bytes / 5 + SPARE;
     if free < needed {
@@ -225,7 +225,7 @@ pub(crate) async fn run<T>(
             Done::JobDone { code, tail } => {
                 Err(EngineError::new(DOING, Fault::Tool, format!("exit code {code}: {}", last_lines(&tail, 4))))
             }
-            other => Err(EngineError::new(DOING, Fault::Tool, format!("an unexpected reply: {other:?}"))),
+            other => Err(EngineError::new(DOING, Fault::Tool, format!("unexpected reply: {other:?}"))),
         }
     };
     let mut job = std::pin::pin!(job.fuse());

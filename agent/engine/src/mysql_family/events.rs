@@ -45,7 +45,7 @@ impl Events {
         let this = self.clone();
         tokio::spawn(async move {
             if let Err(error) = this.resume(&Call::new("enable the scheduled events", LIMIT)).await {
-                tracing::warn!(%error, "Scheduled events are off still: ALTER EVENT … ENABLE switches them on");
+                tracing::warn!(%error, "Scheduled events are still disabled: enable them with ALTER EVENT … ENABLE");
             }
         });
     }
@@ -96,7 +96,7 @@ impl Events {
     /// `None` after a demotion. MariaDB would let the agent write all the same.
     async fn turn_on_primary(&self, session: &mut Session, call: &Call) -> Result<Option<MutexGuard<'_, ()>>, EngineError> {
         let taken = timeout_at(call.until, self.turn.lock()).await;
-        let turn = taken.map_err(|_| call.error(Fault::Timeout, "another write of the agent waits for a replica"))?;
+        let turn = taken.map_err(|_| call.error(Fault::Timeout, "another agent write is waiting for a replica"))?;
         Ok(session.is_writable(call).await?.then_some(turn))
     }
 }

@@ -81,7 +81,7 @@ pub fn homes(config: &Config) -> Vec<Home> {
 pub(crate) fn check(config: &Config) -> Result<(), EngineError> {
     match system_files(config).find(|file| Path::new(file).components().count() != 1) {
         Some(file) => Err(EngineError::new(
-            "read the settings",
+            "read the configuration",
             Fault::Refused,
             format!(
                 "server setting '{SYSTEM}' names a directory ({file}), and copies would lack that file: name the directory in \
@@ -114,7 +114,7 @@ async fn ask(host: &dyn Host, config: &Config, doing: &'static str, only_look: b
         return Ok(());
     }
     if !only_look {
-        host.progress(1.0, "bringing logs to their own directories");
+        host.progress(1.0, "moving logs to their configured directories");
     }
     let asked = host.ask(Ask::Run(Job::Place { homes, only_look }), PLACE).await;
     asked.map(|_| ()).map_err(|error| EngineError { doing, ..error })

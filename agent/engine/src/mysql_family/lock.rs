@@ -28,7 +28,7 @@ pub(crate) async fn explain(late: EngineError, probe: &str, sessions: &Kept, lis
     match rows {
         Ok(rows) => judge(late, probe, &rows),
         Err(failed) => {
-            tracing::debug!(%failed, "nobody can tell what the probe waits for");
+            tracing::debug!(%failed, "cannot determine what blocks the probe");
             late
         }
     }
@@ -43,7 +43,7 @@ fn judge(late: EngineError, probe: &str, sessions: &[Row]) -> EngineError {
     let mut suspects: Vec<&Row> = sessions.iter().filter(|session| may_hold(session)).collect();
     suspects.sort_by_key(|session| std::cmp::Reverse(session.number("time")));
     let names: Vec<String> = suspects.into_iter().take(NAMED).map(words).collect();
-    let whose = if names.is_empty() { "a session that has gone".to_owned() } else { names.join(", or ") };
+    let whose = if names.is_empty() { "a session that has ended".to_owned() } else { names.join(", or ") };
     EngineError { fault: Fault::Locked, detail: format!("writes are locked ({state}), probably by {whose}"), ..late }
 }
 

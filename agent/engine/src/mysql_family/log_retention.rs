@@ -47,7 +47,7 @@ pub(crate) async fn keep(
         let logs = sql.rows(call, "SHOW BINARY LOGS").await?.iter().filter_map(|row| row.number("File_size")).sum();
         if !stored.affords(logs) {
             if is_ours {
-                tracing::error!(logs, "Binary logs that are in no backup are let go: they would fill the volume");
+                tracing::error!(logs, "Releasing binary logs that are not archived: they would fill the volume");
             }
             wanted = usual;
         }
@@ -55,7 +55,7 @@ pub(crate) async fn keep(
     if now == wanted {
         return Ok(());
     }
-    tracing::info!(seconds = wanted, "Binary logs are kept for so long");
+    tracing::info!(seconds = wanted, "Binary log retention changed");
     Ok(sql.run(call, &format!("SET GLOBAL binlog_expire_logs_seconds = {wanted}")).await?)
 }
 

@@ -48,8 +48,8 @@ pub(crate) const PARTED: &[u64] = &[
 ];
 
 /// Said of a replica outside of the cluster whose stream was ended.
-pub(crate) const STRANGER: &str = "A replica that is no member acknowledged commits: its stream was ended; switch rpl_semi_sync_replica_enabled \
-     (rpl_semi_sync_slave_enabled) off there";
+pub(crate) const STRANGER: &str = "Disconnected a non-member replica that acknowledged commits; switch \
+     rpl_semi_sync_replica_enabled (rpl_semi_sync_slave_enabled) off there";
 
 /// What is being done, and until when; each statement of a call shares it.
 #[derive(Clone, Copy, Debug)]
@@ -115,7 +115,7 @@ impl Session {
     pub(crate) async fn rows_before_end(&mut self, call: &Call, sql: &str) -> (Vec<Row>, Result<(), SqlError>) {
         let mut rows = Vec::new();
         let Some(connection) = self.connection.as_mut().filter(|_| !self.busy) else {
-            let given_up = call.error(Fault::Unreachable, "the connection was given up");
+            let given_up = call.error(Fault::Unreachable, "the connection was abandoned");
             return (rows, Err(SqlError { number: 0, error: given_up }));
         };
         self.busy = true;

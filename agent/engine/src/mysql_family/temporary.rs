@@ -48,7 +48,7 @@ pub(crate) async fn try_out(sql: &mut Session, call: &Call, open: &str) -> Resul
     );
     let read = sql.rows(call, &batch).await?.last().and_then(|row| row.number("sum"));
     if read != Some(321) {
-        return Err(call.error(Fault::Server, format!("what was written reads {read:?}")));
+        return Err(call.error(Fault::Server, format!("the test write was read back as {read:?}")));
     }
     Ok(sql.run(call, &format!("DROP DATABASE {TRIAL}")).await?)
 }
@@ -86,7 +86,7 @@ pub(crate) async fn hand_over(
 
 /// See [`crate::TemporaryOps::place`].
 pub(crate) async fn place(host: &dyn Host, config: &Config, only_look: bool) -> Result<(), EngineError> {
-    const DOING: &str = "bring logs to their own directories";
+    const DOING: &str = "move logs to their configured directories";
     if only_look { external_files::look(host, config, DOING).await } else { external_files::place(host, config, DOING).await }
 }
 

@@ -10,8 +10,8 @@ use crate::types::Upstream;
 /// Where a receiver goes: to `upstream`, or to the agent, which verifies that one in its place.
 pub(crate) fn near(config: &Config, kind: EngineKind, upstream: &Upstream, call: &Call) -> Result<Upstream, EngineError> {
     let carried = config.wire.carry(kind, upstream.member, (&upstream.host, upstream.port));
-    let carried =
-        carried.map_err(|error| call.error(Fault::Refused, format!("no way to the primary through the agent: {error}")))?;
+    let carried = carried
+        .map_err(|error| call.error(Fault::Refused, format!("cannot tunnel to the primary through the agent: {error}")))?;
     let mut near = upstream.clone();
     if let Some(port) = carried {
         (near.host, near.port) = ("127.0.0.1".to_owned(), port);

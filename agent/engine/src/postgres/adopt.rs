@@ -19,7 +19,7 @@ use crate::examine::Heritage;
 use crate::host::Host;
 
 const ADOPT: &str = "adopt the data";
-const GIVE_BACK: &str = "give the data back";
+const GIVE_BACK: &str = "undo the adoption";
 
 /// Everybody who is Regent's, the agent itself last.
 const OWN_ROLES: &str = "SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent(_replicas|_m[0-9]+)?$' \

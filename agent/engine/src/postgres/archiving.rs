@@ -65,7 +65,7 @@ impl Postgres {
         let left_out = match done {
             Ok(lost) => memory.archive.done(&act, &lost),
             Err(error) => {
-                tracing::info!(?act, %error, "the archive is seen to later");
+                tracing::info!(?act, %error, "WAL archive maintenance is postponed");
                 memory.archive.failed(act);
                 0
             }
@@ -112,13 +112,14 @@ impl Postgres {
                 if offer.files.is_empty() {
                     return Ok(lost);
                 }
-                tracing::info!(?names, "the archive gets what nobody else may bring there");
+                tracing::info!(?names, "archiving files that other members may not archive");
                 host.ask(Ask::Write { files: offer.files }, left()).await?;
             }
             Act::Withdraw(name) => {
                 host.ask(Ask::PassTimelines { next: 0, archive: false, withdraw: vec![name.clone()] }, left()).await?;
                 if !exists(&mut session, &[name], "ready").await?.is_empty() {
-                    return Err(call.error(Fault::Tool, "the supervisor is older than the agent, and withdraws nothing"));
+                    return Err(call
+                        .error(Fault::Tool, "the supervisor is older than the agent, and cannot withdraw files from archiving"));
                 }
             }
         }

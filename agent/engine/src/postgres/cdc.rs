@@ -99,7 +99,7 @@ impl Memory {
 
     pub(super) fn heed(&mut self, last_words: &str) {
         if last_words.lines().any(|line| line.contains("FATAL: ") && HAS_SLOTS.iter().all(|part| line.contains(part))) {
-            tracing::warn!("the data hold slots of readers of changes: the server is started for them");
+            tracing::warn!("the data directory has CDC slots: starting the server with settings for them");
             self.needed = true;
         }
     }
@@ -154,11 +154,11 @@ impl Postgres {
         if !self.has_readers() && !self.memory().changes.logical {
             return;
         }
-        let call = Call::new("send readers of changes away", DISMISS.min(deadline / 2));
+        let call = Call::new("disconnect CDC consumers", DISMISS.min(deadline / 2));
         let sql = "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE active AND slot_type = 'logical'";
         let sent = async { self.control.target().connect(call).await?.run(sql).await };
         if let Err(error) = sent.await {
-            tracing::warn!(%error, "the server's stop may wait for readers of changes");
+            tracing::warn!(%error, "the shutdown may wait for CDC consumers");
         }
     }
 
@@ -189,14 +189,14 @@ impl Postgres {
         };
         if found.capture.copies > 0 && !wanted {
             found.warnings.push(
-                "it keeps WAL for copies of readers' slots, and change_data_capture is off: switch it on until they are gone"
+                "it retains WAL for synchronized CDC slots, but change_data_capture is off: switch it on until they are dropped"
                     .to_owned(),
             );
         }
         if self.has_readers() && self.major() < SURVIVE_SINCE {
             let version = self.major();
             found.warnings.push(format!(
-                "slots of readers of changes survive no failover with PostgreSQL {version}: they do from {SURVIVE_SINCE} on"
+                "CDC slots do not survive a failover on PostgreSQL {version}: that needs {SURVIVE_SINCE} or later"
             ));
         }
         for row in rows.iter().filter(|row| row.optional("name").is_some()) {
@@ -210,12 +210,12 @@ impl Postgres {
                 give_up(&mut session, &slot).await;
             } else if !slot.active && slot.kept_bytes > room.map_or(WORTH_SAYING, |room| WORTH_SAYING.min(room / 4)) {
                 let (name, kept) = (&slot.name, slot.kept_bytes >> 20);
-                let words = || format!("slot {name} keeps {kept} MiB of WAL, and nobody reads");
+                let words = || format!("slot {name} retains {kept} MiB of WAL, and has no active consumer");
                 found.trouble.get_or_insert_with(|| call.error(Fault::Reader, words()));
             }
             if self.keeps_slots() && !slot.survives {
                 let name = &slot.name;
-                found.warnings.push(format!("slot {name} ends with this primary: make it anew, with failover => true"));
+                found.warnings.push(format!("slot {name} will not survive a failover: recreate it with failover => true"));
             }
             found.capture.slots.push(slot);
         }
@@ -237,10 +237,10 @@ async fn give_up(session: &mut Lease<'_>, slot: &Slot) {
         format!("SELECT pg_terminate_backend(active_pid, 1000) FROM pg_replication_slots WHERE active AND slot_name = {name}");
     let drop = format!("SELECT pg_drop_replication_slot({name})");
     let (slot, kept) = (&slot.name, slot.kept_bytes);
-    tracing::error!(slot, kept, "a reader of changes is given up: the WAL that is kept for it would fill this volume");
+    tracing::error!(slot, kept, "dropping a CDC consumer: the WAL retained for it would fill this volume");
     for sql in [end, drop] {
         if let Err(error) = session.run(&sql).await {
-            tracing::warn!(%error, slot, "its slot is dropped at the next look");
+            tracing::warn!(%error, slot, "its slot will be dropped at the next check");
         }
     }
 }

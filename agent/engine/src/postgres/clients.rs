@@ -84,7 +84,7 @@ impl Postgres {
     /// Waits for whoever changes it.
     pub(super) async fn door(&self, call: &Call) -> Result<MutexGuard<'_, Door>, EngineError> {
         let Ok(mut door) = timeout_at(call.until, self.door.lock()).await else {
-            return Err(call.error(Fault::Timeout, "an earlier call still changes who may connect"));
+            return Err(call.error(Fault::Timeout, "an earlier call is still changing client access"));
         };
         let start = self.memory().starts;
         if door.start != start {
@@ -95,8 +95,8 @@ impl Postgres {
 
     /// Brings them to a server that has just started.
     pub(super) async fn greet_clients(&self, host: &dyn Host) {
-        if let Err(error) = self.tend_clients_now(host, Call::new("take the rules for clients", SOON)).await {
-            tracing::warn!(%error, "clients are let in once their rules are known");
+        if let Err(error) = self.tend_clients_now(host, Call::new("load the client rules", SOON)).await {
+            tracing::warn!(%error, "clients are admitted once the client rules are loaded");
         }
     }
 
@@ -108,7 +108,7 @@ impl Postgres {
         }
         let read = match timeout_at(call.until, spawn_blocking(move || source.read())).await {
             Ok(Ok(read)) => read,
-            _ => Err("the rules for clients cannot be read in time".to_owned()),
+            _ => Err("reading the client rules timed out".to_owned()),
         };
         let mut door = self.door(&call).await?;
         if !door.looked && door.start == 0 {
@@ -125,9 +125,9 @@ impl Postgres {
         }
         door.looked = true;
         let (print, rest) = match &door.loaded {
-            Some(rules) => (rules.print(), "the former rules count"),
-            None if door.by_password => (String::new(), "whoever has a password is let in, until the server starts anew"),
-            None => ("nobody".to_owned(), "nobody but Regent is let in"),
+            Some(rules) => (rules.print(), "the previous rules stay in force"),
+            None if door.by_password => (String::new(), "any client with a password is admitted until the server restarts"),
+            None => ("nobody".to_owned(), "only Regent can connect"),
         };
         Ok(Admission { print, trouble: why.map(|why| call.error(Fault::Rules, format!("{why}; {rest}"))) })
     }
@@ -202,7 +202,7 @@ impl Postgres {
         let open = session.row(&word).await?.text("word").trim() == hba::OPEN;
         self.write_word(&mut session, open).await?;
         self.control.target().barrier(&call).await?;
-        tracing::info!(print = rules.print(), "people's own rules for clients are in force");
+        tracing::info!(print = rules.print(), "the custom client rules are in force");
         door.good = Some(rules.clone());
         door.loaded = Some(rules);
         Ok(None)

@@ -138,7 +138,7 @@ impl Reader {
 
     async fn read(&self, call: Call, piece: &Piece) -> Result<Look, EngineError> {
         let Some(layout) = self.layout(call, &piece.table).await? else { return Ok(Look::new(Seen::Gone)) };
-        let wrong = || call.error(Fault::Server, "its rows were walked in another way");
+        let wrong = || call.error(Fault::Server, "its rows were scanned by a different method");
         let key = |key: &Key| place(key).ok_or_else(wrong);
         let after = piece.after.as_ref().map(key).transpose()?.unwrap_or((0, 0));
         let last = layout.blocks.checked_sub(1).map(|block| (block, LAST));
@@ -290,7 +290,8 @@ impl Contents for Reader {
 
     async fn has_applied(&self, position: &str, deadline: Duration) -> Result<bool, EngineError> {
         let call = Call::new("compare positions", deadline);
-        let position: u64 = position.parse().map_err(|_| call.error(Fault::Server, format!("'{position}' is no position")))?;
+        let position: u64 =
+            position.parse().map_err(|_| call.error(Fault::Server, format!("'{position}' is not a valid position")))?;
         let rows = self.rows(call, None, "SELECT (pg_last_wal_replay_lsn() - '0/0')::text AS applied").await?;
         Ok(rows.first().and_then(|row| row.parse::<u64>("applied")).is_some_and(|applied| applied >= position))
     }

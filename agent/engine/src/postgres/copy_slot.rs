@@ -39,13 +39,13 @@ impl Postgres {
         let Ok(slots) = session.rows(&too_much).await else { return };
         for slot in &slots {
             let (slot, kept) = (slot.text("slot_name"), slot.text("kept"));
-            tracing::error!(slot, kept, room, "a copy is given up: the WAL that is kept for it would fill this volume");
+            tracing::error!(slot, kept, room, "aborting a clone: the WAL retained for it would fill this volume");
         }
         if !slots.is_empty() {
             let end =
                 format!("SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE active AND {}", beyond(room));
             if let Err(error) = session.run(&end).await {
-                tracing::debug!(%error, "the stream of a copy goes on");
+                tracing::debug!(%error, "cannot end the WAL stream of a clone");
             }
             drop_slots(session, &beyond(room)).await;
         }
@@ -64,7 +64,7 @@ pub(super) async fn drop_slots(session: &mut Lease<'_>, which: &str) {
          WHERE NOT active AND slot_name ~ '^regent_m[0-9]+{COPY_SLOT}$' AND ({which})"
     );
     if let Err(error) = session.run(&sql).await {
-        tracing::debug!(%error, "the slot of a copy stays");
+        tracing::debug!(%error, "cannot drop the replication slot of a clone");
     }
 }
 
@@ -84,10 +84,10 @@ pub(super) async fn why_it_ended(primary: &Target, account: &str, error: EngineE
             Some("lost" | "unreserved") => {
                 format!("more was written meanwhile than its max_slot_wal_keep_size ({}) allows: raise it", row.text("most"))
             }
-            None => "what was written meanwhile would have filled its volume: enlarge that, or write less".to_owned(),
+            None => "the WAL written meanwhile would have filled its volume: enlarge the volume, or reduce writes".to_owned(),
             Some(_) => return error,
         },
         Err(_) => return error,
     };
-    EngineError { detail: format!("the primary has ended the copy: {why}"), ..error }
+    EngineError { detail: format!("the primary aborted the copy: {why}"), ..error }
 }

@@ -86,7 +86,7 @@ pub(super) async fn watch(
         stalled = stalls(host, source, &what) => stalled,
     };
     if let Err(error) = ask(host, Ask::CancelJob, ANSWER).await {
-        tracing::debug!(%error, "The tool that was given up may go on");
+        tracing::debug!(%error, "The aborted tool may still be running");
     }
     Err(stalled)
 }
@@ -126,7 +126,7 @@ fn hopeless(reads: bool, still: Duration, unheard: Duration) -> Option<&'static 
     match reads {
         true if still.min(unheard) > SILENT => Some("the source neither answered nor sent anything"),
         true if still > WAITS => Some("the source sent nothing"),
-        false if still > ALONE => Some("the tool asked for nothing, and did not end,"),
+        false if still > ALONE => Some("the tool neither requested data nor exited"),
         _ => None,
     }
 }

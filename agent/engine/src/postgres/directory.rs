@@ -105,7 +105,7 @@ impl Postgres {
     async fn fill(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
         self.create_accounts(host, members).await?;
         if let Err(error) = self.forget_guesses(host).await {
-            tracing::warn!(%error, "postgresql.conf keeps the small max_wal_size of initdb: give it in server_settings");
+            tracing::warn!(%error, "postgresql.conf keeps initdb's small max_wal_size: set it in server_settings");
         }
         let found = bootstrap::find(host, &self.config).await?;
         if found.folder.is_none() {
@@ -374,7 +374,7 @@ pub(super) async fn connect_when_up<'t>(host: &dyn Host, target: &'t Target) -> 
             Err(error) if error.fault == Fault::Unreachable => {
                 // Refused when it has ended: there is nothing to wait for.
                 if ask(host, Ask::Listen, ANSWER).await.is_err_and(|error| error.fault == Fault::Tool) {
-                    return Err(call.error(Fault::Server, format!("it has ended: {}", last_words(host).await)));
+                    return Err(call.error(Fault::Server, format!("it exited: {}", last_words(host).await)));
                 }
                 call.pause(Duration::from_millis(50), &error.detail).await?;
             }
@@ -386,7 +386,7 @@ pub(super) async fn connect_when_up<'t>(host: &dyn Host, target: &'t Target) -> 
 /// Why the last server ended, in its own words.
 async fn last_words(host: &dyn Host) -> String {
     let hello = ask(host, Ask::hello(), ANSWER).await;
-    let Ok(Done::Hello(Hello { last_exit: Some(exit), .. })) = hello else { return "its log has the reason".to_owned() };
+    let Ok(Done::Hello(Hello { last_exit: Some(exit), .. })) = hello else { return "see the server log".to_owned() };
     let why = exit.tail.lines().find(|line| line.contains("could not bind") || line.contains("FATAL: "));
     why.map_or_else(|| last_lines(&exit.tail, 1), str::to_owned)
 }
@@ -397,7 +397,7 @@ async fn sizes_of(donor: &Target) -> Result<(u64, u64), EngineError> {
                FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%')::bigint::text AS elsewhere FROM pg_database";
     let patient = donor.clone().with("statement_timeout", &SIZES.as_millis().to_string());
     let mut session = patient.connect(Call::new("reclone", DONOR)).await.map_err(locked_out)?;
-    session.go_on(Call::new("ask how large the database is", SIZES));
+    session.go_on(Call::new("read the database size", SIZES));
     let row = session.row(sql).await?;
     let size = |column| row.parse::<u64>(column).unwrap_or(0);
     Ok((size("bytes"), size("bytes").saturating_sub(size("elsewhere"))))
@@ -426,7 +426,7 @@ pub(super) fn was_primary(controldata: &str) -> bool {
 /// A member that left the sync set is locked out until its copy may begin: that passes, and no password is wrong.
 pub(super) fn locked_out(error: EngineError) -> EngineError {
     match error.detail.contains("is not permitted to log in") {
-        true => EngineError::new(error.doing, Fault::Refused, "the primary does not let this member in yet"),
+        true => EngineError::new(error.doing, Fault::Refused, "the primary does not admit this member yet"),
         false => error,
     }
 }

@@ -57,47 +57,42 @@ fn judge(facts: &Facts) -> Vec<Finding> {
             "unlogged tables and sequences would lose their contents: a member's server begins as a standby, which empties them",
             "ALTER TABLE or ALTER SEQUENCE … SET LOGGED, or TRUNCATE where the rows do not matter",
         ),
-        about(
-            true,
-            &facts.names_taken,
-            "roles with names that Regent needs for its own",
-            "ALTER ROLE … RENAME TO …, or drop them",
-        ),
+        about(true, &facts.names_taken, "roles with names that Regent reserves", "ALTER ROLE … RENAME TO …, or drop them"),
         about(
             true,
             &facts.logical_slots,
             "logical replication slots: with wal_level=replica the server does not start",
-            "end what reads them, then SELECT pg_drop_replication_slot('…')",
+            "stop their consumers, then SELECT pg_drop_replication_slot('…')",
         ),
         about(
             true,
             &facts.physical_slots,
-            "replication slots of standbys that will not be members: they would hold the WAL for ever",
-            "end those standbys, then SELECT pg_drop_replication_slot('…')",
+            "replication slots of standbys that will not be members: they would retain WAL indefinitely",
+            "stop those standbys, then SELECT pg_drop_replication_slot('…')",
         ),
         about(
             true,
             &facts.followers,
-            "standbys or backups read from it",
-            "`regent adopt --set-aside` on the machines of its replicas stops them, and keeps their data; end what else reads",
+            "standbys or backups stream from it",
+            "run `regent adopt --set-aside` on its replicas' machines to stop them and keep their data; stop any other consumers",
         ),
         about(
             true,
             &facts.resorted,
-            "texts are sorted otherwise than when the indexes were made",
+            "the collation has changed since the indexes were built",
             "REINDEX DATABASE in each, then ALTER DATABASE … REFRESH COLLATION VERSION",
         ),
         about(
             false,
             &facts.without_password,
-            "these roles have no password and cannot log in: members let in by password alone",
+            "these roles have no password and cannot log in: members accept only password authentication",
             "ALTER ROLE … PASSWORD",
         ),
         about(
             false,
             &facts.extensions,
             "every member needs these extensions in the same version",
-            "install their packages there before it copies",
+            "install their packages on each member before it is cloned",
         ),
     ]
     .into_iter()
@@ -107,16 +102,16 @@ fn judge(facts: &Facts) -> Vec<Finding> {
         all.extend(about(
             true,
             &facts.misread,
-            "it does not understand its own rules for clients, which are to come along",
-            "correct these lines, or take them out, and SELECT pg_reload_conf()",
+            "its client authentication rules, which would be migrated, have errors",
+            "correct or remove these lines, then SELECT pg_reload_conf()",
         ));
     }
     all.extend(state(facts));
     let preloaded = facts.setting("shared_preload_libraries");
     if MANAGERS.iter().any(|manager| preloaded.contains(manager)) {
         all.push(Finding::refuse(
-            format!("another manager promotes this server (shared_preload_libraries: {preloaded})"),
-            "end it, and take it out of shared_preload_libraries",
+            format!("another HA manager controls this server (shared_preload_libraries: {preloaded})"),
+            "stop it, and remove it from shared_preload_libraries",
         ));
     }
     all
@@ -130,27 +125,24 @@ fn state(facts: &Facts) -> Vec<Finding> {
     if facts.segment > LARGEST_SEGMENT {
         all.push(Finding::refuse(
             format!("its WAL has segments of {} MiB", facts.segment >> 20),
-            "stop it in order, then pg_resetwal --wal-segsize=16",
+            "shut it down cleanly, then pg_resetwal --wal-segsize=16",
         ));
     }
     if facts.prepared > 0 {
         all.push(Finding::tell(
-            format!("{} prepared transactions go on to hold their locks", facts.prepared),
+            format!("{} prepared transactions will keep holding their locks", facts.prepared),
             "pg_prepared_xacts lists them: COMMIT PREPARED or ROLLBACK PREPARED",
         ));
     }
     if !facts.pending.is_empty() {
         all.push(Finding::tell(
-            format!(
-                "settings that its files say and that need a restart count from now on: {}",
-                crate::examine::some(&facts.pending)
-            ),
+            format!("settings that are pending a restart will take effect: {}", crate::examine::some(&facts.pending)),
             "",
         ));
     }
     if !facts.checksums {
         all.push(Finding::tell(
-            "its pages have no checksums: a disk that changes bytes is not noticed",
+            "data checksums are off: disk corruption goes undetected",
             "pg_checksums --enable while it is stopped, before the adoption",
         ));
     }
@@ -204,14 +196,14 @@ mod tests {
 
     #[test]
     fn indexes_in_another_order_are_refused() {
-        says(&Facts { resorted: names(&["shop"]), ..good() }, "sorted otherwise");
+        says(&Facts { resorted: names(&["shop"]), ..good() }, "collation has changed");
     }
 
     #[test]
     fn large_segments_other_managers_and_readers_are_refused() {
         says(&Facts { segment: 64 << 20, ..good() }, "64 MiB");
         says(&Facts { followers: names(&["walreceiver from 10.0.0.2"]), ..good() }, "walreceiver");
-        says(&Facts { settings: vec![("shared_preload_libraries".into(), "repmgr".into())], ..good() }, "another manager");
+        says(&Facts { settings: vec![("shared_preload_libraries".into(), "repmgr".into())], ..good() }, "another HA manager");
     }
 
     #[test]

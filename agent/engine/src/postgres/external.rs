@@ -122,7 +122,7 @@ impl Server {
         let position = wal::reported(&mut session, &progress).await?;
         let facts = "SELECT (SELECT system_identifier::text FROM pg_control_system()) AS system_id, current_setting('server_version') AS version";
         let (facts, rules) = (session.row(facts).await?, session.row(RULES).await?);
-        let standby = "it is a standby of another server: name its primary in `move_in.from`, or promote it";
+        let standby = "it is a standby of another server: set `move_in.from` to its primary, or promote it";
         Ok(Look {
             position: Position::Postgres(position),
             system_id: facts.text("system_id").to_owned(),
@@ -138,7 +138,7 @@ impl Server {
     async fn write(&self, session: &mut Lease<'_>, file: &str, text: &str) -> Result<(), EngineError> {
         let rows = session.rows(&write_sql(file, text)).await?;
         if !rows.last().is_some_and(|row| row.flag("written")) {
-            return Err(session.call().error(Fault::Server, format!("{file} was not written as it should be")));
+            return Err(session.call().error(Fault::Server, format!("{file} was not written correctly")));
         }
         session.run(&format!("COPY (SELECT 1) TO PROGRAM {}", literal(&sync_command(file)))).await
     }
@@ -162,13 +162,13 @@ impl Server {
             return refuse(format!("the subscription {name} writes to it: ALTER SUBSCRIPTION … DISABLE first"));
         }
         if let Some(wrong) = now.optional("wrong") {
-            return refuse(format!("{file} has an error, and could not be put back: mend it first ({wrong})"));
+            return refuse(format!("{file} has an error, and could not be restored: correct it first ({wrong})"));
         }
         if !closed && now.optional("quiet").is_some() {
-            return refuse(format!("somebody has set default_transaction_read_only there: {NOT_QUIET} first"));
+            return refuse(format!("default_transaction_read_only was set outside Regent: run {NOT_QUIET} first"));
         }
         if !now.flag("known") {
-            return refuse("it has no account of Regent's, which it gets when members are let in".to_owned());
+            return refuse("it has no Regent account yet: that is created when members are admitted".to_owned());
         }
         Ok((file, closed))
     }
@@ -195,7 +195,7 @@ impl Server {
         let rows = session.rows(&format!("{before}; SELECT pg_reload_conf()")).await?;
         let call = session.call();
         if !rows.iter().any(|row| row.flag("written")) {
-            return Err(call.error(Fault::Server, format!("{file} was not written as it should be")));
+            return Err(call.error(Fault::Server, format!("{file} was not written correctly")));
         }
         self.target.barrier(&call).await
     }
@@ -210,9 +210,9 @@ impl Server {
             Ok(ours) => ours,
             Err(error) => {
                 // Nobody may get in any more, but this session is there.
-                session.go_on(Call::new("open the server outside", CHANGES));
+                session.go_on(Call::new("unblock the source server", CHANGES));
                 if let Err(error) = self.unbar(&mut session, &file).await {
-                    tracing::warn!(%error, "The server outside was not put back at once");
+                    tracing::warn!(%error, "The changes to the source server could not be undone immediately");
                 }
                 return Err(error);
             }
@@ -227,11 +227,11 @@ impl Server {
         }
         // An agent that was replaced may have opened it meanwhile. Its session has ended.
         if !ours.row(RULES).await?.flag("closed") || ours.row(SHUT).await?.optional("quiet").is_none() {
-            return Err(call.error(Fault::Refused, "somebody has opened it at the same time"));
+            return Err(call.error(Fault::Refused, "another session re-enabled writes concurrently"));
         }
         // Whoever was told that his commit is done has it before this record, which is whole.
         let last = ours.row("SELECT pg_logical_emit_message(true, 'regent', 'closed')::text AS lsn").await?;
-        let last: Lsn = last.parse("lsn").ok_or_else(|| call.error(Fault::Server, "it names no position"))?;
+        let last: Lsn = last.parse("lsn").ok_or_else(|| call.error(Fault::Server, "it reported no position"))?;
         Ok(Position::Postgres(wal::on_primary(&mut ours, last).await?))
     }
 }
@@ -239,7 +239,7 @@ impl Server {
 #[async_trait]
 impl ExternalServer for Server {
     async fn examine(&self, members: &[MemberId]) -> Result<Examined, EngineError> {
-        let call = Call::new("ask the server outside", Duration::from_secs(300));
+        let call = Call::new("query the source server", Duration::from_secs(300));
         let target = self.target.clone().with("statement_timeout", "300000");
         let session = target.connect(call).await.map_err(|error| self.not_in(error))?;
         examine::outside::examine(&target, session, &self.place, members).await
@@ -248,7 +248,7 @@ impl ExternalServer for Server {
     async fn admit(&self, members: &[MemberId]) -> Result<(), EngineError> {
         let target = self.target.clone().for_superuser();
         let mut session = target
-            .connect(Call::new("make accounts on the server outside", CHANGES))
+            .connect(Call::new("create accounts on the source server", CHANGES))
             .await
             .map_err(|error| self.not_in(error))?;
         let known = session.rows("SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent(_|$)'").await?;
@@ -273,7 +273,7 @@ impl ExternalServer for Server {
     }
 
     async fn look(&self, deadline: Duration) -> Result<Look, EngineError> {
-        let call = Call::new("look at the server outside", deadline);
+        let call = Call::new("inspect the source server", deadline);
         match self.look_by(&self.looks, call).await {
             Err(refused) if refused.fault == Fault::Denied => {
                 self.look_by(&self.looks_closed, call).await.map_err(|_| self.not_in(refused))
@@ -287,7 +287,7 @@ impl ExternalServer for Server {
             // They lie in the data, or are said on the members.
             return Ok(());
         }
-        let call = Call::new("take people's settings from the server outside", CHANGES);
+        let call = Call::new("read the source server's parameters", CHANGES);
         let (session, target) = self.connect(call).await?;
         let file = examine::outside::settings(target, session, &self.place).await?;
         replication_tls::write(host, vec![file]).await
@@ -296,21 +296,21 @@ impl ExternalServer for Server {
     /// A site's primary stops, and writes first what it has only in memory.
     async fn prepare(&self, deadline: Duration) -> Result<(), EngineError> {
         let target = self.target.clone().for_superuser();
-        let call = Call::new("prepare the end of the other site's writes", deadline);
+        let call = Call::new("prepare to stop writes on the other site", deadline);
         target.connect(call).await.map_err(|error| self.not_in(error))?.run("CHECKPOINT").await
     }
 
     async fn close(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError> {
-        let call = Call::new("close the server outside", deadline);
+        let call = Call::new("block writes on the source server", deadline);
         let (session, _) = self.connect(call).await?;
         if !permit.holds().await {
-            return Err(call.error(Fault::Refused, "another agent decides by now"));
+            return Err(call.error(Fault::Refused, "another agent is now the coordinator"));
         }
         self.shut(session).await
     }
 
     async fn keep_out(&self, deadline: Duration) -> Result<(), EngineError> {
-        let mut session = self.looks_closed.lock(Call::new("keep clients out of the old server", deadline)).await?;
+        let mut session = self.looks_closed.lock(Call::new("block clients on the old server", deadline)).await?;
         if session.row(RULES).await?.flag("closed") {
             session.run(&format!("SELECT pg_terminate_backend(pid) {SESSIONS}")).await?;
         }
@@ -318,10 +318,10 @@ impl ExternalServer for Server {
     }
 
     async fn open(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError> {
-        let call = Call::new("open the server outside", deadline);
+        let call = Call::new("unblock the source server", deadline);
         let (mut session, _) = self.connect(call).await?;
         if !permit.holds().await {
-            return Err(call.error(Fault::Refused, "another agent decides by now"));
+            return Err(call.error(Fault::Refused, "another agent is now the coordinator"));
         }
         let rules = session.row(RULES).await?;
         if rules.flag("closed") { self.unbar(&mut session, rules.text("file")).await } else { Ok(()) }

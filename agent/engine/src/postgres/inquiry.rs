@@ -63,10 +63,10 @@ impl Postgres {
             let call = Call::new("ask the primary why it does not stream", LIMIT);
             let verdict = inquire(&local, (&primary, relayed), &reported, call)
                 .await
-                .unwrap_or_else(|error| Verdict::Unknown(format!("{error}: look at both servers' logs")));
+                .unwrap_or_else(|error| Verdict::Unknown(format!("{error}: check both servers' logs")));
             let mut memory = shared.lock().expect("nothing panics while it holds the memory");
             if memory.upstream == upstream {
-                tracing::info!(?verdict, "the receiver does not stream");
+                tracing::info!(?verdict, "the receiver is not streaming");
                 memory.verdict = Some(verdict);
             }
         });
@@ -95,7 +95,7 @@ async fn inquire(
 async fn judge(primary: &mut Lease<'_>, ours: &WalPosition, learned: &[u32], relayed: bool) -> Result<Verdict, EngineError> {
     let progress = wal::progress(primary).await?;
     if progress.in_recovery && !relayed {
-        return Ok(Verdict::Unknown("the server that we follow is no primary".to_owned()));
+        return Ok(Verdict::Unknown("the upstream server is not a primary".to_owned()));
     }
     let row = primary
         .row(
@@ -105,12 +105,12 @@ async fn judge(primary: &mut Lease<'_>, ours: &WalPosition, learned: &[u32], rel
         .await?;
     let theirs = wal::reported(primary, &progress).await?;
     if progress.in_recovery && is_behind(&theirs, ours, learned) {
-        let why = format!("the standby that we follow is on timeline {}, and we know of a later one", theirs.timeline);
+        let why = format!("the upstream standby is on timeline {}, but a later one is known", theirs.timeline);
         return Ok(Verdict::Unknown(why));
     }
     let ahead = !progress.in_recovery && ours.timeline == theirs.timeline && ours.lsn > theirs.lsn;
     if !wal::can_follow(ours, &theirs) || ahead {
-        return Ok(Verdict::Diverged(format!("our history ends at {ours}, which is not on the primary's at {theirs}")));
+        return Ok(Verdict::Diverged(format!("this server's history ends at {ours}, which is not on the primary's at {theirs}")));
     }
     // Our server asks for the newest timeline that it has heard of, until it starts again.
     if let Some(lost) = learned.iter().find(|learned| !is_on(**learned, &theirs)) {
@@ -125,8 +125,10 @@ async fn judge(primary: &mut Lease<'_>, ours: &WalPosition, learned: &[u32], rel
     if primary.rows(&sql).await?.is_empty() && number < theirs.lsn.0 / size {
         let (kept, most) = (row.text("kept"), row.text("most"));
         let limit = if most == "-1" { String::new() } else { format!(" and max_slot_wal_keep_size ({most})") };
-        let why =
-            format!("the primary has removed the WAL segment {name} that we need next: raise its wal_keep_size ({kept}){limit}");
+        let why = format!(
+            "the primary has removed the WAL segment {name} that this replica needs next: raise its wal_keep_size \
+                 ({kept}){limit}"
+        );
         return Ok(Verdict::Recycled(why));
     }
     if let Some((next, fork)) = way_out(ours.timeline, &theirs) {
@@ -135,7 +137,9 @@ async fn judge(primary: &mut Lease<'_>, ours: &WalPosition, learned: &[u32], rel
         let number = fork.0 / size;
         let name = format!("{next:08X}{:08X}{:08X}", number / per_file, number % per_file);
         if fork.0 % size != 0 && primary.rows(&format!("SELECT 1 FROM pg_ls_waldir() WHERE name = '{name}'")).await?.is_empty() {
-            return Ok(Verdict::Diverged(format!("the primary has no WAL segment {name}, by which we would leave our timeline")));
+            return Ok(Verdict::Diverged(format!(
+                "the primary has no WAL segment {name}, which this replica needs to switch timelines"
+            )));
         }
     }
     Ok(Verdict::CanFollow)

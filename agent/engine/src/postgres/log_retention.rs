@@ -49,7 +49,7 @@ impl Postgres {
             Step::Move(to) => session.run(&format!("SELECT pg_replication_slot_advance({}, '{to}')", literal(SLOT))).await,
             Step::Drop => {
                 if stored.is_some() {
-                    tracing::error!(%written, "WAL that is in no backup is let go: it would fill the volume");
+                    tracing::error!(%written, "releasing WAL that is not archived: it would fill the volume");
                 }
                 session.run(DROP).await
             }

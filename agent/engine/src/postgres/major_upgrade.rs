@@ -125,7 +125,7 @@ impl MajorUpgrade for Postgres {
 
     async fn look_around(&self, deadline: Duration) -> Result<(), EngineError> {
         self.promote(&SyncRule::none(), deadline).await?;
-        self.sort_anew(Call::new("sort texts anew", deadline)).await?;
+        self.sort_anew(Call::new("reindex for the new collation", deadline)).await?;
         // Before version 18 none come along, and without any the first queries read whole tables.
         self.in_each_database(Call::new("gather statistics", deadline), "SET default_statistics_target = 1; ANALYZE").await
     }

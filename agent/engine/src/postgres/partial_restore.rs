@@ -40,7 +40,7 @@ impl PartialRestore for Postgres {
             };
         };
         if !databases.contains(&part.database) {
-            let why = format!("there is no database {} here: restore all of it, by --only {0}", part.database);
+            let why = format!("there is no database {} here: restore the whole database with --only {0}", part.database);
             return Err(EngineError::new(DOING, Fault::Refused, why));
         }
         let found = format!("SELECT WHERE to_regclass({}) IS NOT NULL", literal(&qualified(into, table)));

@@ -29,7 +29,7 @@ impl Passwords for Postgres {
 
     async fn takes(&self, admin: &str, deadline: Duration) -> Result<bool, EngineError> {
         let target = Target::new("127.0.0.1", self.config.port, "regent", &Secret::new(admin));
-        match target.connect(Call::new("try the new password", deadline)).await {
+        match target.connect(Call::new("test the new password", deadline)).await {
             Ok(_) => Ok(true),
             Err(refused) if refused.fault == Fault::Denied => Ok(false),
             Err(failed) => Err(failed),

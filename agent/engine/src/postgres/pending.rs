@@ -100,7 +100,11 @@ impl Postgres {
         ask(host, Ask::Write { files: vec![settings::receive_from(&wanted)] }, SHORT).await?;
         ask(host, Ask::Reload, SHORT).await?;
         if let Some((name, port)) = source {
-            tracing::info!(from = name, port, "the server lets nobody in before it has received which transactions run");
+            tracing::info!(
+                from = name,
+                port,
+                "the server accepts no connections until it has received the list of running transactions"
+            );
         }
         self.memory().pending.source = Some((wanted, true));
         Ok(false)
@@ -158,7 +162,7 @@ pub(super) async fn opened(host: &dyn Host, target: &Target, source: Option<&Tar
                 if source.connect(Call::new(call.doing, SHORT)).await.is_ok() {
                     there = asked;
                 } else if there.elapsed() > STARVED {
-                    return Err(call.error(Fault::Unreachable, "the server that it receives from is gone"));
+                    return Err(call.error(Fault::Unreachable, "its upstream server is gone"));
                 }
             }
         }

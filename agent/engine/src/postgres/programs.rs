@@ -17,7 +17,7 @@ use crate::host::Host;
 const ATTEMPTS: u32 = 5;
 const AGAIN: Duration = Duration::from_millis(100);
 
-const DOING: &str = "look at the server's version";
+const DOING: &str = "inspect the server's version";
 
 // === impl Postgres ===
 

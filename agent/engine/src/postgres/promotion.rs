@@ -65,11 +65,7 @@ impl Postgres {
     pub(super) async fn pass_timelines_now(&self, host: &dyn Host, next: u32, call: Call) -> Result<(), EngineError> {
         // The archive gets them when the promotion has succeeded ([`super::archiving`]): a restore must not end on one of them.
         let passed = ask_to_mend(host, &call, Ask::PassTimelines { next, archive: false, withdraw: Vec::new() }).await?;
-        tracing::info!(
-            next,
-            passed,
-            "the next timeline is not the next number: an earlier epoch has made none that is known here"
-        );
+        tracing::info!(next, passed, "skipping timeline numbers: no timeline of an earlier epoch is known here");
         self.memory().next = Some(next);
         Ok(())
     }
@@ -80,7 +76,9 @@ impl Postgres {
         let made = session.row("SELECT substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) AS timeline").await?;
         match u32::from_str_radix(made.text("timeline"), 16) {
             Ok(made) if made >= next => Ok(()),
-            _ => Err(session.call().error(Fault::Server, format!("it made timeline {}, not {next:08X}", made.text("timeline")))),
+            _ => {
+                Err(session.call().error(Fault::Server, format!("it created timeline {}, not {next:08X}", made.text("timeline"))))
+            }
         }
     }
 
@@ -93,7 +91,7 @@ impl Postgres {
         let restored = async { self.keep_rule(&mut self.control.lock(call).await?).await };
         if let Err(error) = restored.await {
             // No illness of the server: the next probe tries again.
-            tracing::warn!(%error, "what commits wait for is not as it should be");
+            tracing::warn!(%error, "the synchronous replication settings are not as expected");
         }
         Ok(())
     }
@@ -149,7 +147,7 @@ impl Postgres {
 fn unless_exhausted(written: Result<(), EngineError>) -> Result<(), EngineError> {
     match written {
         Err(error) if error.fault == Fault::Wraparound => {
-            tracing::error!(%error, "nobody can write here");
+            tracing::error!(%error, "this server cannot accept writes");
             Ok(())
         }
         other => other,

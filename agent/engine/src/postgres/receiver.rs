@@ -146,7 +146,7 @@ impl Postgres {
             self.memory().diverged = None;
             return Ok(());
         }
-        let detail = format!("our history ends at {ours}, which is not on that of {} at {theirs}", upstream.member);
+        let detail = format!("this server's history ends at {ours}, which is not on that of {} at {theirs}", upstream.member);
         self.memory().diverged = Some(detail.clone());
         Err(session.call().error(Fault::Diverged, detail))
     }
@@ -185,7 +185,7 @@ impl Postgres {
             if looked.is_err() {
                 break looked;
             }
-            if let Err(error) = call.pause(LOOK, "the startup process to take the settings").await {
+            if let Err(error) = call.pause(LOOK, "the startup process to load the settings").await {
                 break Err(error);
             }
         };
@@ -223,7 +223,7 @@ impl Postgres {
 async fn mend(host: &dyn Host, call: &Call) -> Result<(), EngineError> {
     let pages = ask_to_mend(host, call, Ask::MendWal).await?;
     if pages > 0 {
-        tracing::info!(pages, "a WAL segment came only in part: completed");
+        tracing::info!(pages, "completed a partly received WAL segment");
     }
     Ok(())
 }
@@ -278,7 +278,7 @@ impl Obstacle {
             let sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
                  WHERE backend_type = 'client backend' AND usename IS DISTINCT FROM 'regent'";
             let ended = session.rows(sql).await?.len();
-            tracing::warn!(ended, "Clients' queries kept this replica from applying what it holds: their sessions were ended");
+            tracing::warn!(ended, "Terminated client sessions whose queries blocked WAL replay on this replica");
         }
         Ok(())
     }

@@ -41,7 +41,7 @@ impl Postgres {
             file,
             line,
             error,
-            "the server's settings file is wrong: what was read of it before counts until the next start"
+            "the server's configuration file is invalid: the previous values stay in force until the next start"
         );
         let loaded = session.rows(&format!("{LOADED}; {HIDDEN}")).await?;
         let loaded = loaded.iter().map(|row| settings::setting(row.text("name"), row.text("setting")));

@@ -37,7 +37,7 @@ impl Postgres {
         match self.write_passwords(session, &made).await {
             Ok(()) => {
                 self.memory().renews = None;
-                tracing::info!("the accounts have the passwords of the settings");
+                tracing::info!("the accounts now have the configured passwords");
             }
             Err(error) => tracing::error!(%error, "the accounts keep their lost passwords: replicas cannot attach"),
         }

@@ -25,7 +25,7 @@ impl Postgres {
         if before != unwaited && !unwaited.is_empty() {
             tracing::warn!(
                 of = unwaited,
-                "commits wait for no replica, by ALTER DATABASE or ALTER ROLE … SET synchronous_commit: a failover may lose them"
+                "ALTER DATABASE or ALTER ROLE … SET synchronous_commit makes commits asynchronous: a failover may lose them"
             );
         }
         if row.text("ignored") == "on" {
@@ -35,7 +35,7 @@ impl Postgres {
             "" => Ok(()),
             databases => Err(call.error(
                 Fault::Collation,
-                format!("this server sorts text otherwise than the one that made the indexes of {databases}"),
+                format!("this server's collation differs from the one that built the indexes of {databases}"),
             )),
         }
     }

@@ -73,11 +73,11 @@ impl Postgres {
         let mut session = let_in(&primary).await.map_err(away)?;
         let row = session.row(CHECKPOINTED).await.map_err(away)?;
         if !row.flag("checkpointed") {
-            return Err(EngineError::new(DOING, Fault::Refused, "the primary has not ended its first checkpoint yet"));
+            return Err(EngineError::new(DOING, Fault::Refused, "the primary has not finished its first checkpoint yet"));
         }
         let ours = self.memory().newest.as_ref().map_or(1, |(timeline, _)| *timeline);
         if ours > 1 && session.rows(&history_of(ours)).await.map_err(away)?.is_empty() {
-            let why = format!("the primary was itself copied after timeline {ours} had ended, and lacks what follows on it");
+            let why = format!("the primary was itself cloned after timeline {ours} had ended, and lacks the WAL that follows it");
             return Err(EngineError::new(DOING, Fault::Diverged, why));
         }
         drop(session);

@@ -24,8 +24,8 @@ const STEADY: Duration = Duration::from_secs(1);
 /// A standby pauses its replay by itself when a setting that it must have as large as its primary is lower. Resumed, it ends, and
 /// its next start has what it needs ([`super::settings::too_low`]). That is left to people: all replicas may be in the same trap, and
 /// commits would wait for them.
-const PAUSED: &str = "the replay is paused, by hand or because max_connections or the like is lower than the primary's: \
-     restart this server, one replica after the other";
+const PAUSED: &str = "WAL replay is paused, manually or because max_connections or a similar setting is lower than the \
+     primary's: restart this server, one replica at a time";
 
 // === impl Postgres ===
 

@@ -69,14 +69,14 @@ impl Postgres {
         );
         match session.run(&drop).await {
             Ok(()) => self.memory().changes.served = false,
-            Err(error) => tracing::warn!(%error, "slots of the time as a primary are left"),
+            Err(error) => tracing::warn!(%error, "replication slots from this server's time as primary remain"),
         }
         if !self.keeps_slots() {
             return;
         }
         let others: Vec<MemberId> = members.iter().copied().filter(|member| *member != self.config.member).collect();
         if let Err(error) = session.run(&missing_slots(&others)).await {
-            tracing::warn!(%error, "replication slots are not as a follower's should be");
+            tracing::warn!(%error, "cannot update the replication slots of this replica");
         }
     }
 
@@ -136,7 +136,7 @@ impl Postgres {
         if waited != before {
             self.write_waited(session, &waited).await?;
             self.reload(session).await?;
-            tracing::debug!(?waited, "readers of changes wait for others");
+            tracing::debug!(?waited, "changed the replicas that CDC consumers wait for");
             self.memory().changes.waited = Some(waited);
         }
         self.memory().changes.is_clean = none_left && !wanted;
@@ -179,7 +179,7 @@ impl Postgres {
             let Some((member, _)) = member_of(slot.text("name")) else { continue };
             if !self.memory().changes.let_go.contains(&member) {
                 let kept = slot.text("kept");
-                tracing::error!(%member, kept, room, "a replica is let go, and copied anew: the WAL that is kept for it would fill this volume");
+                tracing::error!(%member, kept, room, "dropping a replica, which will be recloned: the WAL retained for it would fill this volume");
                 self.let_go(member);
             }
         }
@@ -201,14 +201,14 @@ impl Postgres {
                 "CHECKPOINT".to_owned(),
             ];
             let ended = async {
-                let mut session = target.connect(Call::new("let a slow replica go", LET_GO_LIMIT)).await?;
+                let mut session = target.connect(Call::new("release a slow replica's slot", LET_GO_LIMIT)).await?;
                 for sql in &orders {
                     session.run(sql).await?;
                 }
                 Ok::<(), EngineError>(())
             };
             if let Err(error) = ended.await {
-                tracing::warn!(%error, %member, "what is kept for a slow replica is freed later");
+                tracing::warn!(%error, %member, "the WAL retained for a slow replica will be freed later");
             }
             if let Ok(mut memory) = shared.lock() {
                 memory.changes.let_go.retain(|other| *other != member);

@@ -66,7 +66,9 @@ pub(super) fn parse(names: &str) -> Option<(usize, Vec<String>)> {
 pub(super) fn check(call: &Call, rule: &SyncRule) -> Result<(), EngineError> {
     let names = rule.others.len();
     if rule.required_acks as usize > names {
-        return Err(call.error(Fault::Refused, format!("{} acknowledgements of {names} members are wanted", rule.required_acks)));
+        return Err(
+            call.error(Fault::Refused, format!("{} acknowledgements are required from {names} members", rule.required_acks))
+        );
     }
     Ok(())
 }
@@ -119,7 +121,7 @@ impl Postgres {
         self.reload(session).await?;
         self.control.target().barrier(&session.call()).await?;
         if current(session).await? != wanted {
-            let detail = "it does not take its settings: its log names the line that is wrong";
+            let detail = "it does not load its settings: the server log names the invalid line";
             return Err(session.call().error(Fault::Server, detail));
         }
         if wanted.is_empty() {
@@ -127,7 +129,7 @@ impl Postgres {
         } else {
             end_walsenders(session, &old).await?;
         }
-        tracing::info!(rule = wanted, "the rule for commits has changed");
+        tracing::info!(rule = wanted, "the sync rule has changed");
         self.memory().in_force = Some(wanted);
         Ok(())
     }
@@ -145,7 +147,7 @@ impl Postgres {
         if found == wanted {
             return Ok(());
         }
-        tracing::error!(found, wanted, "somebody has changed what commits wait for: it is set again");
+        tracing::error!(found, wanted, "the synchronous replication settings were changed outside Regent: restoring them");
         write(session, &wanted).await?;
         self.put_in_force(session, wanted).await
     }
@@ -292,7 +294,7 @@ impl Postgres {
             }
         }
         if let Err(error) = self.tend_slots(&mut session, &flushed).await {
-            tracing::debug!(%error, "members' slots are not as they should be");
+            tracing::debug!(%error, "cannot update the members' replication slots");
         }
         attached.sort_by_key(|replica| replica.member);
         Ok(attached)
@@ -383,7 +385,7 @@ async fn wait_until_flushed(session: &mut Lease<'_>, lsn: Lsn, acks: usize, name
     while session.row(&look).await?.parse::<usize>("held").unwrap_or(0) < acks {
         session.call().pause(LOOK, "replicas to hold the marker").await?;
     }
-    tracing::debug!(waited = ?begun.elapsed(), %lsn, "the rule is in force");
+    tracing::debug!(waited = ?begun.elapsed(), %lsn, "the sync rule is in force");
     Ok(())
 }
 

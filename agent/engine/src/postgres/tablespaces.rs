@@ -49,8 +49,8 @@ pub(super) async fn expect(host: &dyn Host, donor: &Target, dirs: Vec<PathBuf>) 
     let Some((place, _)) = coming(donor).await?.into_iter().find(|seen| !before.contains(seen)) else { return Ok(mappings) };
     ask(host, Ask::Run(Job::RemoveNew), PREPARE).await?;
     let detail = format!(
-        "{place} is the tablespace of the server that is to be copied, too: two members on one machine cannot have one. Nothing was \
-         changed; move what is in it (ALTER TABLE … SET TABLESPACE pg_default) and drop it, or give this member a machine of its own"
+        "{place} is also the donor's tablespace: two members on one machine cannot share one. Nothing was changed; move \
+         its contents (ALTER TABLE … SET TABLESPACE pg_default) and drop it, or give this member a machine of its own"
     );
     Err(EngineError::new("reclone", Fault::Refused, detail))
 }

@@ -76,7 +76,7 @@ impl TemporaryOps for Postgres {
 
     async fn try_out(&self, deadline: Duration) -> Result<(), EngineError> {
         self.promote(&SyncRule::none(), deadline).await?;
-        let mut session = self.control.lock(Call::new("try the copy", deadline)).await?;
+        let mut session = self.control.lock(Call::new("test the copy", deadline)).await?;
         let sql = format!(
             "DROP SCHEMA IF EXISTS {TRIAL} CASCADE; CREATE SCHEMA {TRIAL}; \
              CREATE TABLE {TRIAL}.t AS SELECT n FROM generate_series(1, 1000) n; CHECKPOINT"
@@ -84,7 +84,7 @@ impl TemporaryOps for Postgres {
         session.run(&sql).await?;
         let read = session.row(&format!("SELECT sum(n)::text AS sum FROM {TRIAL}.t")).await?;
         if read.text("sum") != "500500" {
-            return Err(session.call().error(Fault::Server, format!("what was written reads {}", read.text("sum"))));
+            return Err(session.call().error(Fault::Server, format!("the test write was read back as {}", read.text("sum"))));
         }
         session.run(&format!("DROP SCHEMA {TRIAL} CASCADE")).await
     }
@@ -106,7 +106,7 @@ impl TemporaryOps for Postgres {
     }
 
     async fn replayed(&self, host: &dyn Host, deadline: Duration) -> Result<Replayed, EngineError> {
-        let call = Call::new("replay the log", deadline);
+        let call = Call::new("replay the WAL", deadline);
         super::session::despite_replay(|| async {
             let mut session = self.status.lock(call).await?;
             if session.row(STATE).await?.text("pause") == "paused" {
@@ -124,7 +124,7 @@ impl TemporaryOps for Postgres {
             self.pass_timelines(host, timeline + 1, deadline).await?;
         }
         self.promote(&SyncRule::none(), deadline).await?;
-        let call = Call::new("end the older life", deadline);
+        let call = Call::new("end the previous data incarnation", deadline);
         let mut session = self.control.lock(call).await?;
         session.run("ALTER ROLE regent RESET \"regent.archived\"").await?;
         session.run("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active").await?;
@@ -169,7 +169,7 @@ impl Postgres {
         };
         self.heed(&words);
         let names: Vec<String> = settings::too_low(&words).iter().map(|(name, least)| format!("{name} = {least}")).collect();
-        call.error(Fault::Refused, format!("the replay is paused: the log was written with {}", names.join(", ")))
+        call.error(Fault::Refused, format!("replay is paused: the WAL was written with {}", names.join(", ")))
     }
 }
 

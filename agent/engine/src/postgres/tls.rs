@@ -97,7 +97,7 @@ impl Postgres {
         }
         let door = self.door(&call).await?;
         if !door.is_known(&self.config) {
-            return Err(call.error(Fault::Refused, "people's own rules for clients are not known yet"));
+            return Err(call.error(Fault::Refused, "the custom client rules are not loaded yet"));
         }
         replication_tls::write(host, vec![door.rules(&self.config, demand)]).await?;
         let target = self.status.target().clone();

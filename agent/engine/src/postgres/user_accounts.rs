@@ -59,7 +59,7 @@ impl UserAccounts for Postgres {
             return Err(user_accounts::unknown(&wish.account));
         }
         if rows.iter().any(|row| row.text("name") == second && !row.flag("acts")) {
-            return Err(refused(format!("there is a role {second} of yours, whose name the second login of {first} would need")));
+            return Err(refused(format!("a role {second} already exists, and the second login of {first} needs that name")));
         }
         if rows.iter().any(|row| row.flag("super")) {
             return Err(user_accounts::all_powerful(&first));
@@ -118,7 +118,7 @@ async fn fits_rules(session: &mut Lease<'_>, first: &str, second: &str) -> Resul
     match session.rows(&sql).await?.is_empty() {
         true => Ok(()),
         false => Err(refused(format!(
-            "your rules for clients name {first}, and its second login would not fit them: write +{first} there, which means both"
+            "your client rules name {first}, and would not match its second login: write +{first} there, which matches both"
         ))),
     }
 }
@@ -129,7 +129,7 @@ async fn acts_as_first(session: &mut Lease<'_>) -> Result<(), EngineError> {
     let version = rows.first().and_then(|row| row.parse::<u32>("version")).unwrap_or_default();
     match SINCE.iter().find(|since| version / 10_000 == **since / 10_000) {
         Some(since) if version < *since => Err(refused(format!(
-            "two passwords at a time need PostgreSQL {}.{}: update it, or let the present password end at once",
+            "two passwords at a time need PostgreSQL {}.{}: update it, or expire the current password immediately",
             since / 10_000,
             since % 10_000
         ))),

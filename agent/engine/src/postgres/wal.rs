@@ -127,7 +127,7 @@ pub(super) async fn ancestors(session: &mut Lease<'_>, timeline: u32) -> Result<
 
 fn read_history(session: &Lease<'_>, timeline: u32, text: &str) -> Result<Ancestors, EngineError> {
     let history = parse_history(text).map_err(|line| {
-        session.call().error(Fault::Server, format!("the history file of timeline {timeline} has a strange line: '{line}'"))
+        session.call().error(Fault::Server, format!("the history file of timeline {timeline} has an invalid line: '{line}'"))
     })?;
     Ok(lsns(history))
 }

@@ -37,7 +37,7 @@ impl Authority {
         match fs::read_to_string(file) {
             Ok(text) => match Self::read(&text) {
                 Ok(authority) => return Ok(authority),
-                Err(error) => tracing::warn!(file = %file.display(), %error, "no CA of this server's: another one is made"),
+                Err(error) => tracing::warn!(file = %file.display(), %error, "this server has no usable CA: creating a new one"),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),

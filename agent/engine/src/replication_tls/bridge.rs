@@ -83,7 +83,7 @@ impl Way {
                 let mut stream = self.connect().await?;
                 match greeting::ask(self.kind, &mut stream).await? {
                     true => self.verify(stream).await,
-                    false => Err(io::Error::other("the server speaks no TLS, and its member says that it does")),
+                    false => Err(io::Error::other("the server does not offer TLS, although its member reports that it does")),
                 }
             })
             .await??;
@@ -94,12 +94,12 @@ impl Way {
             let greeting = greeting::packet(&mut stream).await?;
             local.write_all(&greeting).await?;
             if !greeting::offers_tls(&greeting)? {
-                return Err(io::Error::other("the server speaks no TLS, and its member says that it does"));
+                return Err(io::Error::other("the server does not offer TLS, although its member reports that it does"));
             }
             // The client's own request: the server goes by its flags.
             let request = greeting::packet(local).await?;
             if request.len() != 36 {
-                return Err(io::Error::other("the client asked for no TLS"));
+                return Err(io::Error::other("the client did not request TLS"));
             }
             stream.write_all(&request).await?;
             let remote = self.verify(stream).await?;
@@ -131,8 +131,8 @@ impl Way {
         let config = client(self.believes.clone()).map_err(io::Error::other)?;
         let name = ServerName::try_from("regent-server").map_err(io::Error::other)?;
         let stranger = |error: io::Error| {
-            tracing::warn!(host = self.host, port = self.port, %error, "who answers at a member's address is not its server");
-            io::Error::other(format!("who answers at {}:{} is not that member's server: {error}", self.host, self.port))
+            tracing::warn!(host = self.host, port = self.port, %error, "the peer at a member's address is not that member's server");
+            io::Error::other(format!("the peer at {}:{} is not that member's server: {error}", self.host, self.port))
         };
         TlsConnector::from(config).connect(name, stream).await.map_err(stranger)
     }

@@ -84,7 +84,7 @@ async fn carry(listener: std::net::TcpListener, wire: Weak<ReplicationTls>, to: 
                 let Some(way) = way else { continue };
                 sessions.spawn(async move {
                     if let Err(error) = way.carry(&mut local).await {
-                        tracing::debug!(%error, "the receiver's way to the primary has ended");
+                        tracing::debug!(%error, "the replication tunnel to the primary has closed");
                     }
                 });
             }

@@ -23,7 +23,7 @@ pub(super) async fn ask(kind: EngineKind, stream: &mut TcpStream) -> io::Result<
         return match stream.read_u8().await? {
             b'S' => Ok(true),
             b'N' => Ok(false),
-            _ => Err(io::Error::other("it is no PostgreSQL server, or takes no connection")),
+            _ => Err(io::Error::other("it is not a PostgreSQL server, or accepts no connections")),
         };
     }
     if !offers_tls(&packet(stream).await?)? {
@@ -44,7 +44,7 @@ pub(super) async fn packet(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     stream.read_exact(&mut header).await?;
     let length = usize::from(header[0]) | (usize::from(header[1]) << 8) | (usize::from(header[2]) << 16);
     if length > PACKET_MAX {
-        return Err(io::Error::other("it is no server of MySQL's family"));
+        return Err(io::Error::other("it is not a MySQL or MariaDB server"));
     }
     let mut packet = header.to_vec();
     packet.resize(4 + length, 0);
@@ -57,13 +57,13 @@ pub(super) fn offers_tls(greeting: &[u8]) -> io::Result<bool> {
     let payload = greeting.get(4..).unwrap_or_default();
     if payload.first() == Some(&0xFF) {
         let words = String::from_utf8_lossy(payload.get(3..).unwrap_or_default()).into_owned();
-        return Err(io::Error::other(format!("it takes no connection: {words}")));
+        return Err(io::Error::other(format!("it accepts no connections: {words}")));
     }
     // Protocol and version, a zero; the thread (4), half of the challenge (8), a zero.
     let end = payload.iter().position(|byte| *byte == 0).filter(|_| payload.first() == Some(&10));
     match end.and_then(|end| payload.get(end + 14..end + 16)) {
         Some(flags) => Ok(u16::from_le_bytes([flags[0], flags[1]]) & SPEAKS_TLS != 0),
-        None => Err(io::Error::other("it is no server of MySQL's family")),
+        None => Err(io::Error::other("it is not a MySQL or MariaDB server")),
     }
 }
 

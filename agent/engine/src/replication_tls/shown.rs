@@ -13,13 +13,13 @@ use tokio_rustls::TlsConnector;
 use super::verifier::{Believes, client, vouches};
 use super::{Authority, greeting};
 
-const NO_TLS: &str = "its server speaks no TLS, so other members cannot verify it: restart it once, or end what switches TLS off \
-     (ssl, skip_ssl, tls_version)";
-const OLD_FORM: &str = "its server's certificate is of an old form (X.509 version 1), so other members cannot verify it: give it one of \
-     version 3";
+const NO_TLS: &str = "its server does not offer TLS, so other members cannot verify it: restart it once, or remove the \
+     setting that disables TLS (ssl, skip_ssl, tls_version)";
+const OLD_FORM: &str = "its server's certificate has an obsolete format (X.509 version 1), so other members cannot \
+     verify it: install a version 3 certificate";
 const ENDED: &str = "its server's certificate has expired: renew it";
-const NO_ROOT: &str = "its server's certificate comes without that of its CA, so other members know it by their agents alone: append the \
-     CA's certificate to the file of ssl_cert (PostgreSQL: ssl_cert_file)";
+const NO_ROOT: &str = "its server's certificate chain lacks the CA, so other members can verify it only through their \
+     agents: append the CA's certificate to the ssl_cert file (PostgreSQL: ssl_cert_file)";
 
 /// The server's own certificate, then its chain; nothing where it speaks no TLS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

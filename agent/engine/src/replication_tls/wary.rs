@@ -38,13 +38,13 @@ async fn log_in(server: &mut (impl AsyncRead + Unpin), client: &mut (impl AsyncW
         server.read_exact(&mut message).await?;
         let length = u32::from_be_bytes([message[1], message[2], message[3], message[4]]);
         let length = usize::try_from(length).ok().filter(|length| (4..=LONGEST).contains(length));
-        message.resize(1 + length.ok_or_else(|| io::Error::other("it is no PostgreSQL server"))?, 0);
+        message.resize(1 + length.ok_or_else(|| io::Error::other("it is not a PostgreSQL server"))?, 0);
         server.read_exact(&mut message[5..]).await?;
         if message[0] == b'R' {
             let word = message.get(5..9).and_then(|word| word.try_into().ok()).map(u32::from_be_bytes);
             proven |= word == Some(PROOF);
             if !word.is_some_and(|word| SCRAM.contains(&word) || word == PROOF || word == LET_IN && proven) {
-                return Err(io::Error::other("who answers at a member's address does not prove that it knows the password"));
+                return Err(io::Error::other("the peer at a member's address does not prove that it knows the password"));
             }
         }
         client.write_all(&message).await?;

@@ -174,7 +174,7 @@ impl Layout {
         let whole_max = match about.text("ENGINE") {
             engine if engine.eq_ignore_ascii_case("InnoDB") => WHOLE_MAX,
             engine if LOCKING.contains(&engine) => LOCKED_MAX,
-            other => return Err(Absent::Cannot(format!("is a table of {other}"))),
+            other => return Err(Absent::Cannot(format!("uses the storage engine {other}"))),
         };
         let mut columns = Columns::read(about.text("TABLE_TYPE"), rows.iter().filter(|row| row.has("DATA_TYPE")));
         // A replica may compute them again, in another time zone.
@@ -209,7 +209,7 @@ impl Layout {
     fn condition(&self, key: &Key, behind: bool) -> Result<String, Absent> {
         let pairs = key.chunks_exact(2).map(|pair| {
             let column = self.column(&pair[0])?;
-            let value = column.literal(&pair[1]).ok_or_else(|| Absent::Cannot("its key is of another type".to_owned()))?;
+            let value = column.literal(&pair[1]).ok_or_else(|| Absent::Cannot("its key has a different type".to_owned()))?;
             Ok((identifier(&column.name), value))
         });
         Ok(compare(&pairs.collect::<Result<Vec<_>, Absent>>()?, behind))

@@ -93,8 +93,8 @@ async fn peoples_own_rules_count_while_the_server_is_open_and_wrong_ones_never()
     // The first line alone would let everybody in.
     say("host all all all md5\nhost all all nowhere//1 md5\n");
     let said = until("the wrong line", async || trouble().await.ok_or_else(|| "no trouble".to_owned())).await;
-    assert!(said.contains("line 2: ") && said.contains("former rules"), "{said}");
-    assert!(new_agent().await.contains("former rules"));
+    assert!(said.contains("line 2: ") && said.contains("previous rules"), "{said}");
+    assert!(new_agent().await.contains("previous rules"));
     by_certificate(port, &alice).await.expect("let in still");
     assert!(login(port, "bob", "bob").await.is_err(), "a wrong file is in force");
     host.ask(Ask::Stop { how: StopMode::Fast, kill_after_ms: 20_000 }, LONG).await.expect("stop");
@@ -117,6 +117,6 @@ async fn peoples_own_rules_count_while_the_server_is_open_and_wrong_ones_never()
     host.ask(Ask::Stop { how: StopMode::Fast, kill_after_ms: 20_000 }, LONG).await.expect("stop");
     serve(&Postgres::new(Config { client_rules: None, ..config.clone() }).expect("an engine")).await;
     say("host all all nowhere//1 md5\n");
-    assert!(new_agent().await.contains("whoever has a password"));
+    assert!(new_agent().await.contains("any client with a password"));
     login(port, "bob", "bob").await.expect("let in still");
 }

@@ -32,7 +32,7 @@ async fn a_write_of_a_session_that_did_not_wait_may_be_lost_and_the_former_prima
     upstream.primary_position = Some(cluster.members[1].engine.status(LONG).await.expect("status").position);
     let told = cluster.members[0].engine.follow(&upstream, LONG).await.expect_err("it holds more");
     assert_eq!(told.fault, Fault::Diverged, "{told}");
-    assert!(told.detail.contains("our history ends at"), "{told}");
+    assert!(told.detail.contains("this server's history ends at"), "{told}");
 }
 
 /// docs/concepts/limitations.md says so, for as long as the server is so.

@@ -23,19 +23,19 @@ macro_rules! impl_parts {
         #[async_trait]
         impl Parts for crate::$engine {
             async fn take_out(&self, part: &Part, into: &str, to: &Path, deadline: Duration) -> Result<Job, EngineError> {
-                let call = Call::new("take it out of the backup", deadline);
+                let call = Call::new("extract it from the backup", deadline);
                 let mut session = admin(EngineKind::$engine, &self.config).silent().connect(&call).await?;
                 Dialect { kind: EngineKind::$engine }.take_out(&mut session, &call, &self.config, (part, into, to)).await
             }
 
             async fn put_in(&self, part: &Part, into: &str, from: &Path, deadline: Duration) -> Result<Job, EngineError> {
-                let call = Call::new("put it into the cluster", deadline);
+                let call = Call::new("load it into the cluster", deadline);
                 let mut session = admin(EngineKind::$engine, &self.config).connect(&call).await?;
                 Dialect { kind: EngineKind::$engine }.put_in(&mut session, &call, &self.config, (part, into, from)).await
             }
 
             async fn begin(&self, part: &Part, into: &str, deadline: Duration) -> Result<(), EngineError> {
-                let call = Call::new("make the place", deadline);
+                let call = Call::new("create the restore target", deadline);
                 Dialect { kind: EngineKind::$engine }
                     .begin(&mut admin(EngineKind::$engine, &self.config).connect(&call).await?, &call, &self.config, (part, into))
                     .await
@@ -49,7 +49,7 @@ macro_rules! impl_parts {
             }
 
             async fn settle(&self, part: &Part, into: &str, is_good: bool, deadline: Duration) -> Result<(), EngineError> {
-                let call = Call::new("settle what was put in", deadline);
+                let call = Call::new("finalize the restored objects", deadline);
                 let mut session = admin(EngineKind::$engine, &self.config).connect(&call).await?;
                 Dialect { kind: EngineKind::$engine }.settle(&mut session, &call, (part, into), is_good).await
             }
@@ -201,7 +201,7 @@ impl Dialect {
     /// The agent's account could write to a primary that was replaced: what it writes there would part that from the next one.
     async fn see_writable(&self, sql: &mut Session, call: &Call) -> Result<(), EngineError> {
         if !sql.is_writable(call).await? {
-            return Err(call.error(Fault::ReadOnly, "this server is not the primary any more"));
+            return Err(call.error(Fault::ReadOnly, "this server is no longer the primary"));
         }
         Ok(())
     }

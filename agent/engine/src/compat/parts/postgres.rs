@@ -19,7 +19,7 @@ use crate::types::SyncRule;
 impl Parts for Postgres {
     async fn take_out(&self, part: &Part, into: &str, to: &Path, deadline: Duration) -> Result<Job, EngineError> {
         self.promote(&SyncRule::none(), deadline).await?;
-        let call = Call::new("take it out of the backup", deadline);
+        let call = Call::new("extract it from the backup", deadline);
         let mut args = ["--no-password", "--no-publications", "--no-subscriptions"].map(str::to_owned).to_vec();
         let databases = self.names("SELECT datname::text AS name FROM pg_database WHERE datallowconn", None, call).await?;
         if !databases.contains(&part.database) {
@@ -45,7 +45,7 @@ impl Parts for Postgres {
     }
 
     async fn put_in(&self, part: &Part, into: &str, from: &Path, deadline: Duration) -> Result<Job, EngineError> {
-        let call = Call::new("put it into the cluster", deadline);
+        let call = Call::new("load it into the cluster", deadline);
         let mut args = ["--no-password", "--no-psqlrc", "--quiet", "--output=/dev/null", "--set=ON_ERROR_STOP=1"]
             .map(str::to_owned)
             .to_vec();
@@ -55,7 +55,7 @@ impl Parts for Postgres {
             None => "postgres",
             Some(table) => {
                 if !databases.contains(&part.database) {
-                    let why = format!("there is no database {} here: restore all of it, by --only {0}", part.database);
+                    let why = format!("there is no database {} here: restore the whole database with --only {0}", part.database);
                     return Err(call.error(crate::Fault::Refused, why));
                 }
                 let (found, what) = if into == part.schema {
@@ -97,7 +97,7 @@ impl Parts for Postgres {
         if is_good || part.table.is_some() {
             return Ok(());
         }
-        let call = Call::new("remove what was not restored whole", deadline);
+        let call = Call::new("remove the incomplete restore", deadline);
         let target = self.control.target().clone().with("statement_timeout", "0");
         target.connect(call).await?.run(&format!("DROP DATABASE IF EXISTS {} WITH (FORCE)", identifier(into))).await
     }

@@ -172,7 +172,7 @@ impl Primary {
     /// The agent's account could write to a demoted MariaDB primary, which would then diverge from the next one.
     async fn write(&mut self, sql: &str) -> Result<(), EngineError> {
         if !self.session.is_writable(&step()).await? {
-            return Err(EngineError::new(DOING, Fault::ReadOnly, "this server is not the primary any more"));
+            return Err(EngineError::new(DOING, Fault::ReadOnly, "this server is no longer the primary"));
         }
         Ok(self.session.run(&step(), sql).await?)
     }

@@ -20,7 +20,7 @@ pub(crate) struct RawRow(MySqlRow);
 impl Session {
     pub(crate) fn cursor(&mut self, call: &Call, sql: String) -> Result<Cursor<'_>, EngineError> {
         let connection = self.connection.as_mut().filter(|_| !self.busy);
-        let connection = connection.ok_or_else(|| call.error(Fault::Unreachable, "the connection was given up"))?;
+        let connection = connection.ok_or_else(|| call.error(Fault::Unreachable, "the connection was abandoned"))?;
         self.busy = true;
         Ok(Cursor { rows: sqlx::raw_sql(AssertSqlSafe(sql)).fetch(connection), busy: &mut self.busy })
     }

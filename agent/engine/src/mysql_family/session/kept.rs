@@ -39,7 +39,7 @@ impl Kept {
             match if fresh { Ok(()) } else { session.run(&call.within(HANDSHAKE), "DO 0").await } {
                 Ok(()) => *slot = Some(session),
                 Err(failed) if failed.error.fault == Fault::Timeout => return Err(failed),
-                Err(_) => tracing::debug!(doing = call.doing, "the kept connection has ended, connecting again"),
+                Err(_) => tracing::debug!(doing = call.doing, "the persistent connection was closed, reconnecting"),
             }
         }
         if slot.is_none() {

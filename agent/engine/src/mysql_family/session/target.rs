@@ -102,7 +102,7 @@ impl Target {
     pub(crate) async fn connect(&self, call: &Call) -> Result<Session, SqlError> {
         let call = &call.within(HANDSHAKE);
         let connection = match tokio::time::timeout_at(call.until, self.open(call)).await {
-            Err(_) => return Err(call.timed_out("no connection in time")),
+            Err(_) => return Err(call.timed_out("the connection timed out")),
             Ok(opened) => opened?,
         };
         let mut session = Session { connection: Some(connection), busy: false, used: Instant::now() };
@@ -148,7 +148,7 @@ impl Target {
         };
         match options.clone().ssl_mode(by(!plain)).connect().await {
             Ok(connection) => {
-                tracing::info!(tls = plain, error = %first, "The server is reached in another way");
+                tracing::info!(tls = plain, error = %first, "Connecting to the server with another TLS mode");
                 self.plain.store(!plain, Ordering::Relaxed);
                 Ok(connection)
             }
@@ -156,7 +156,7 @@ impl Target {
             Err(second) if is_about_tls(&first) || is_about_tls(&second) => {
                 let (tls, without) = if plain { (second, first) } else { (first, second) };
                 let detail = format!(
-                    "the server can be reached neither by TLS ({tls}) nor without ({}): give it a certificate of X.509 version 3 and \
+                    "cannot connect with TLS ({tls}) or without ({}): give the server an X.509 version 3 certificate and \
                      a key that it can read (ssl_cert, ssl_key)",
                     SqlError::from_sqlx(call, &without).error.detail
                 );

@@ -126,7 +126,7 @@ impl Memory {
         if !self.refused.contains(name) {
             return 0;
         }
-        let words = format!("it refuses {name} and takes other files, so it has one of that name: archiving goes on without");
+        let words = format!("it refuses {name} but accepts other files, so it already has one of that name: skipping the file");
         tracing::warn!("the archive: {words}");
         self.told = Some((words, Instant::now()));
         1
@@ -150,7 +150,7 @@ impl Memory {
         self.fails_since = look.failing.as_ref().map(|_| since.unwrap_or_else(Instant::now));
         let away = look.failing.as_ref().filter(|_| since.is_some_and(|since| since.elapsed() >= LASTS));
         let told = self.told.as_ref().filter(|(_, at)| at.elapsed() < LASTS).map(|(words, _)| words.clone());
-        let words = away.map(|file| format!("it does not take {file}, and what waits for it fills pg_wal")).or(told)?;
+        let words = away.map(|file| format!("it does not accept {file}, and the backlog is filling pg_wal")).or(told)?;
         Some(EngineError::new("archive the WAL", Fault::Archive, words))
     }
 }

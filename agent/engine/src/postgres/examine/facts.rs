@@ -102,7 +102,7 @@ const MISREAD: &str = "SELECT 'pg_hba.conf, line ' || line_number || ': ' || err
 
 impl Facts {
     pub(super) async fn read(access: &Access) -> Result<Self, EngineError> {
-        let call = Call::new("ask the old server", LIMIT);
+        let call = Call::new("query the old server", LIMIT);
         let port = access.socket.trim_start_matches(".s.PGSQL.").parse().unwrap_or(5432);
         let target = Target::new("localhost", port, &access.user, &access.password).with_socket(access.directory.clone());
         let target = target.with("statement_timeout", "300000").with("lc_messages", "C");
@@ -115,8 +115,9 @@ impl Facts {
         let call = session.call();
         let state = session.row(STATE).await?;
         if !state.flag("super") {
-            let detail =
-                format!("{user} is no superuser: give one, with its password; a managed database moves in with `logical: true`");
+            let detail = format!(
+                "{user} is not a superuser: pass one, with its password; to migrate a managed database, set `logical: true`"
+            );
             return Err(call.error(Fault::Refused, detail));
         }
         let position = position(&mut session).await;
@@ -231,7 +232,7 @@ fn closed(error: EngineError, user: &str) -> EngineError {
         return error;
     }
     let detail = format!(
-        "the server does not let {user} in by its socket ({}): give a superuser by --login NAME --password-file FILE",
+        "{user} cannot log in through the socket ({}): pass a superuser as --login NAME --password-file FILE",
         error.detail
     );
     EngineError::new(error.doing, Fault::Refused, detail)

@@ -126,33 +126,33 @@ fn judge(facts: &Facts, links: &Links, members: &[MemberId]) -> Vec<Finding> {
         about(
             true,
             &facts.tablespaces,
-            "tablespaces outside of the data directory, which copies cannot have",
+            "tablespaces outside of the data directory, which cannot be cloned",
             "ALTER TABLE … SET TABLESPACE pg_default (ALTER DATABASE for whole databases), then DROP TABLESPACE",
         ),
-        about(
-            true,
-            &links.names_taken,
-            "roles with names that Regent needs for its own",
-            "ALTER ROLE … RENAME TO …, or drop them",
-        ),
+        about(true, &links.names_taken, "roles with names that Regent reserves", "ALTER ROLE … RENAME TO …, or drop them"),
         about(
             false,
             &links.subscriptions,
-            "subscriptions write to it, and keep it from being closed",
-            "ALTER SUBSCRIPTION … DISABLE right before the take-over, and enable it in the cluster afterwards",
+            "subscriptions write to it, so its writes cannot be blocked",
+            "ALTER SUBSCRIPTION … DISABLE right before the cutover, and enable it in the cluster afterwards",
         ),
         about(
             false,
             &links.standbys,
-            "standbys of its own: what restarts or replaces this server takes the take-over for a crash, and promotes one of them",
-            "pause that (Patroni, repmgr, Pacemaker) before the take-over, and stop these standbys after it",
+            "it has its own standbys: an HA manager would mistake the cutover for a crash, and promote one of them",
+            "pause the manager (Patroni, repmgr, Pacemaker) before the cutover, and stop these standbys after it",
         ),
-        about(false, &links.unlogged, "unlogged tables and sequences come without their contents", "ALTER TABLE … SET LOGGED where they matter"),
+        about(
+            false,
+            &links.unlogged,
+            "unlogged tables and sequences come without their contents",
+            "ALTER TABLE … SET LOGGED where they matter",
+        ),
         about(
             false,
             &facts.logical_slots,
-            "logical replication slots do not come along",
-            "what reads them makes its slot anew in the cluster",
+            "logical replication slots are not migrated",
+            "recreate each consumer's slot in the cluster",
         ),
         about(
             false,
@@ -163,8 +163,8 @@ fn judge(facts: &Facts, links: &Links, members: &[MemberId]) -> Vec<Finding> {
         about(
             false,
             &facts.rules,
-            "rules of pg_hba.conf that do not come along: whoever has a password gets in, from everywhere",
-            "guard the members' ports by a firewall, and take CONNECT on databases from roles that should not have it",
+            "pg_hba.conf rules that are not migrated: any client with a password can connect from anywhere",
+            "protect the members' ports with a firewall, and revoke CONNECT on databases from roles that should not have it",
         ),
     ]
     .into_iter()
@@ -174,34 +174,34 @@ fn judge(facts: &Facts, links: &Links, members: &[MemberId]) -> Vec<Finding> {
     refuse(
         facts.in_recovery,
         "it is a standby of another server".into(),
-        "name its primary in `move_in.from`, or promote it".into(),
+        "set `move_in.from` to its primary, or promote it".into(),
     );
     refuse(
         links.wal_level == "minimal",
-        "its log has not enough for replicas (wal_level=minimal)".into(),
+        "its WAL level is too low for replicas (wal_level=minimal)".into(),
         "ALTER SYSTEM SET wal_level = 'replica', and restart it".into(),
     );
     refuse(
         links.free_senders < members.len() as u64 + 1,
-        format!("{} more replicas fit (max_wal_senders), and {} are needed", links.free_senders, members.len() + 1),
+        format!("{} WAL senders are free (max_wal_senders), and {} are needed", links.free_senders, members.len() + 1),
         "ALTER SYSTEM SET max_wal_senders = 20, and restart it".into(),
     );
     refuse(
         facts.segment > LARGEST_SEGMENT,
         format!("its WAL has segments of {} MiB", facts.segment >> 20),
-        "stop it in order, then pg_resetwal --wal-segsize=16".into(),
+        "shut it down cleanly, then pg_resetwal --wal-segsize=16".into(),
     );
     let verdict = versions::judge(EngineKind::Postgres, &facts.version);
     refuse(verdict.refuses(true), verdict.message, String::new());
     refuse(
         links.kept_mb < KEEPS_MB,
-        format!("it keeps {} MiB of its log for replicas, and it would be gone before a copy is ready", links.kept_mb),
+        format!("it retains {} MiB of WAL for replicas, which would be removed before a clone finishes", links.kept_mb),
         "ALTER SYSTEM SET wal_keep_size = '4GB'; SELECT pg_reload_conf(): what it writes in an hour, 1 GB at least".into(),
     );
     if let Some(why) = &links.shut_out {
         refuse(
             true,
-            format!("it does not let members in from this machine: {why}"),
+            format!("it rejects member connections from this machine: {why}"),
             format!(
                 "add to {}, with the addresses of all members: `host replication {accounts} ADDRESS/MASK scram-sha-256` and \
                  `host postgres {accounts} ADDRESS/MASK scram-sha-256`; then SELECT pg_reload_conf()",

@@ -13,7 +13,7 @@ use super::super::session::{Call, Lease, Target};
 use super::{LOOK, Logical, SHORT, patient};
 use crate::error::{EngineError, Fault};
 
-const DOING: &str = "compare the copy with the old server";
+const DOING: &str = "compare the copy with the source server";
 /// For reading one table.
 const SCAN: Duration = Duration::from_secs(24 * 3600);
 /// Writers of a table wait at most this long for its lock to be granted, and as long again for the subscription.

@@ -63,7 +63,7 @@ impl Logical {
     }
 
     async fn publish(&self, database: &str) -> Result<String, EngineError> {
-        let (target, call) = (self.there(database), Call::new("publish the old server's tables", SHORT));
+        let (target, call) = (self.there(database), Call::new("publish the source server's tables", SHORT));
         let mut session = target.connect(call).await?;
         let mut tables = names(&mut session, &definitions::named(&format!("{LOGGED} AND {IDENTIFIED}"))).await?;
         tables.push(format!("{}.marks", self.name));
@@ -72,13 +72,13 @@ impl Logical {
             .await?;
         let row = session.row(&definitions::print(&self.name)).await?;
         match row.optional("left_out") {
-            Some(table) => Err(call.error(Fault::Refused, format!("the table {table} was made or changed just then"))),
+            Some(table) => Err(call.error(Fault::Refused, format!("the table {table} was created or altered concurrently"))),
             None => Ok(row.text("print").to_owned()),
         }
     }
 
     async fn create(&self, database: &str) -> Result<(), EngineError> {
-        let call = Call::new("make the database", SHORT);
+        let call = Call::new("create the database", SHORT);
         let theirs = once(self.there(CONTROL), call, DATABASES).await?;
         let Some(row) = theirs.iter().find(|row| row.text("name") == database && database != HOME) else { return Ok(()) };
         let create = format!("CREATE DATABASE {} TEMPLATE template0 {}", identifier(database), row.text("locale"));
@@ -99,7 +99,7 @@ impl Logical {
         let source = format!("--dbname={}", self.conninfo(database, &self.config.data_dir));
         let left_out = ["--no-publications", "--no-subscriptions", "--no-tablespaces", "--exclude-schema=regent_move_in*"];
         let dump = [&["--no-password", "--schema-only", "--lock-wait-timeout=10000", &source][..], &left_out].concat();
-        run_job(host, "dump the definitions", job(Tool::PgDump, &dump, (Vec::new(), Vec::new()), None), LONG + SHORT).await?;
+        run_job(host, "dump the schema", job(Tool::PgDump, &dump, (Vec::new(), Vec::new()), None), LONG + SHORT).await?;
 
         let first = "--command=SET session_replication_role = replica";
         let last = format!("--command=SET search_path = pg_catalog; {}; {}", self.marks(), guard::statements(&self.name));
@@ -107,15 +107,13 @@ impl Logical {
             ["--no-password", "--no-psqlrc", "--quiet", "--output=/dev/null", "--set=ON_ERROR_STOP=1", "--single-transaction"];
         let load = [&load[..], &[first, "--file=-", &last]].concat();
         let (env, secret) = way(&self.config, "move-in.pgpass", database);
-        run_job(host, "take the definitions", job(Tool::Psql, &load, (env, vec![secret]), Some(&file)), LONG + SHORT)
-            .await
-            .map(|_| ())
+        run_job(host, "load the schema", job(Tool::Psql, &load, (env, vec![secret]), Some(&file)), LONG + SHORT).await.map(|_| ())
     }
 
     async fn subscribe(&self, database: &str) -> Result<(), EngineError> {
         let slot = literal(&self.make_slots(database).await?);
         let here = self.here(database);
-        let mut session = here.connect(Call::new("subscribe to the old server", SHORT)).await?;
+        let mut session = here.connect(Call::new("subscribe to the source server", SHORT)).await?;
         // People's checks and triggers run as the tables' owners where that can be: not where policies or rights keep those out.
         let keeps_out = definitions::named(
             "c.relkind = 'r' AND (c.relforcerowsecurity OR EXISTS (SELECT FROM unnest('{SELECT,INSERT,UPDATE,DELETE,TRUNCATE}'::text[]) may \

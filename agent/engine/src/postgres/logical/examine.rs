@@ -44,7 +44,7 @@ impl Logical {
     /// # Errors
     /// It cannot be asked.
     pub async fn examine(&self) -> Result<Examined, EngineError> {
-        let call = Call::new("ask the old server", SHORT);
+        let call = Call::new("query the source server", SHORT);
         let (server, databases) = self.ask_there(call, true).await?;
         let said = once(self.there(CONTROL), call, SETTINGS).await?;
         let said = said.iter().map(|row| (row.text("name").to_lowercase(), row.text("value").to_owned()));
@@ -61,10 +61,10 @@ impl Logical {
     /// # Errors
     /// One of them cannot be asked, or the old one is not that of the `note`.
     pub async fn survey(&self, note: Option<&Note>) -> Result<Survey, EngineError> {
-        let call = Call::new("look at the old server", SHORT);
+        let call = Call::new("inspect the source server", SHORT);
         let (server, databases) = self.ask_there(call, note.is_none()).await?;
         if note.is_some_and(|note| note.system_id != server.system_id) {
-            let why = "another server answers in the place of the one that was followed: correct `move_in.from`";
+            let why = "a different server now answers at the source's address: correct `move_in.from`";
             return Err(call.error(Fault::Foreign, why));
         }
         let mut findings = judge::there(&server, &databases);
@@ -135,7 +135,7 @@ impl Logical {
     }
 
     async fn ask_here(&self, note: Option<&Note>, theirs: &[Database]) -> Result<Own, EngineError> {
-        let (target, call) = (self.here(HOME), Call::new("look at the cluster's own databases", SHORT));
+        let (target, call) = (self.here(HOME), Call::new("inspect the cluster's own databases", SHORT));
         let mut session = target.connect(call).await?;
         let limit = "SELECT min(setting::int)::text AS workers FROM pg_settings WHERE name IN \
              ('max_logical_replication_workers', 'max_worker_processes', 'max_replication_slots', 'max_active_replication_origins')";

@@ -23,7 +23,7 @@ impl Logical {
     /// # Errors
     /// The own server cannot be asked.
     pub async fn progress(&self, database: &str) -> Result<Option<Progress>, EngineError> {
-        let call = Call::new("look at a copy", SHORT);
+        let call = Call::new("inspect a copy", SHORT);
         let Some(subscription) = once(self.here(HOME), call, &self.subscription(database)).await?.pop() else { return Ok(None) };
         let sql = format!(
             "SELECT * FROM (SELECT count(*) - 1 AS tables, greatest(count(*) FILTER (WHERE srsubstate = 'r') - 1, 0) AS copied \
@@ -43,7 +43,8 @@ impl Logical {
     /// One of the servers cannot be asked, or refuses something.
     pub async fn follow(&self, note: &Note) -> Result<(), EngineError> {
         for database in note.copies.keys() {
-            let (there, here, call) = (self.there(database), self.here(database), Call::new("follow the old server", SHORT));
+            let (there, here, call) =
+                (self.there(database), self.here(database), Call::new("replicate from the source server", SHORT));
             let (mut there, mut here) = (there.connect(call).await?, here.connect(call).await?);
             self.mark(&mut there).await?;
             copy_sequences(&mut there, &mut here).await?;
@@ -62,7 +63,8 @@ impl Logical {
     /// # Errors
     /// One of them cannot be filled.
     pub async fn fill_views(&self, database: &str) -> Result<(), EngineError> {
-        let (there, here, call) = (self.there(database), patient(self.here(database), FILLS), Call::new("fill a view", FILLS));
+        let (there, here, call) =
+            (self.there(database), patient(self.here(database), FILLS), Call::new("refresh a materialized view", FILLS));
         let wanted = names(&mut there.connect(call).await?, &definitions::named("c.relkind = 'm' AND c.relispopulated")).await?;
         let mut session = here.connect(call).await?;
         let mut left = names(&mut session, &definitions::named("c.relkind = 'm' AND NOT c.relispopulated")).await?;
@@ -111,7 +113,7 @@ pub(super) async fn copy_sequences(there: &mut Lease<'_>, here: &mut Lease<'_>) 
         let name = row.text("name");
         let value: i64 = row
             .parse("last_value")
-            .ok_or_else(|| there.call().error(Fault::Refused, format!("{name} is no sequence any more")))?;
+            .ok_or_else(|| there.call().error(Fault::Refused, format!("{name} is no longer a sequence")))?;
         steps.push(format!("SELECT setval({}, '{value}', {})", literal(name), row.flag("is_called")));
     }
     here.run(&steps.join("; ")).await

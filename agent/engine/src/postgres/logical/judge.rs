@@ -104,21 +104,21 @@ impl Server {
 /// Of the old server alone.
 pub(super) fn there(server: &Server, databases: &[Database]) -> Vec<Finding> {
     let (slots, streams) = (2 * databases.len() as u64 + COPIERS, databases.len() as u64 + COPIERS);
-    let too_old = format!("it is PostgreSQL {}, and {OLDEST} is the oldest that can be followed", server.version);
-    let few_slots = format!("{} more slots fit, and {slots} are needed", server.free_slots);
-    let few_streams = format!("{} more streams fit, and {streams} are needed", server.free_streams);
+    let too_old = format!("it is PostgreSQL {}, and the oldest supported source is {OLDEST}", server.version);
+    let few_slots = format!("{} replication slots are free, and {slots} are needed", server.free_slots);
+    let few_streams = format!("{} WAL senders are free, and {streams} are needed", server.free_streams);
     let refusals = [
         (server.is_too_old(), too_old.as_str(), "upgrade it first"),
-        (server.is_standby, "it is a standby of another server", "name its primary in `move_in.from`, or promote it"),
-        (!server.is_logical, "its log has not enough for logical replication", "set wal_level to logical, and restart it"),
+        (server.is_standby, "it is a standby of another server", "set `move_in.from` to its primary, or promote it"),
+        (!server.is_logical, "its WAL level is too low for logical replication", "set wal_level to logical, and restart it"),
         (server.free_slots < slots, few_slots.as_str(), "raise max_replication_slots, and restart it"),
         (server.free_streams < streams, few_streams.as_str(), "raise max_wal_senders, and restart it"),
         (!server.may_replicate, "the login may not replicate", "ALTER ROLE login REPLICATION, or GRANT rds_replication TO login"),
-        (!server.may_end_sessions, "the login may not end sessions at the take-over", "GRANT pg_signal_backend TO login"),
+        (!server.may_end_sessions, "the login may not end sessions at the cutover", "GRANT pg_signal_backend TO login"),
         (
             server.trusts,
-            "it asks the login for no password, by which a server is kept out that must not follow",
-            "say scram-sha-256 for it in pg_hba.conf",
+            "it requires no password for the login, so a server that must not replicate cannot be locked out",
+            "set scram-sha-256 for the login in pg_hba.conf",
         ),
     ];
     let mut all: Vec<Finding> =
@@ -126,12 +126,12 @@ pub(super) fn there(server: &Server, databases: &[Database]) -> Vec<Finding> {
     // Not everybody who has a managed database may set it.
     all.extend(server.keeps_all.then(|| Finding {
         refuses: server.is_superuser,
-        what: "its log would fill its disk while the cluster is away".to_owned(),
-        remedy: "set max_slot_wal_keep_size to what it has room for; that needs no restart".to_owned(),
+        what: "its WAL would fill its disk while the cluster is down".to_owned(),
+        remedy: "set max_slot_wal_keep_size to fit its free disk space; that needs no restart".to_owned(),
     }));
     all.extend((!server.reads_passwords).then(|| {
-        let remedy = "give them theirs in the cluster before the take-over, by the login: ALTER ROLE … PASSWORD …";
-        Finding::tell("the login may not read passwords, so other roles come without", remedy)
+        let remedy = "before the cutover, use the login to set their passwords in the cluster: ALTER ROLE … PASSWORD …";
+        Finding::tell("the login may not read passwords, so other roles are migrated without them", remedy)
     }));
     let those =
         |is: fn(&Database) -> bool| databases.iter().filter(|one| is(one)).map(|one| one.name.clone()).collect::<Vec<_>>();
@@ -143,16 +143,20 @@ pub(super) fn there(server: &Server, databases: &[Database]) -> Vec<Finding> {
         ),
         (
             server.others_slots.clone(),
-            "another cluster moves in, by the slots",
-            "end that one, and drop them: pg_drop_replication_slot",
+            "another cluster is migrating from it, using the slots",
+            "stop that cluster, and drop the slots: pg_drop_replication_slot",
         ),
-        (server.names_taken.clone(), "roles with names that Regent needs for its own", "ALTER ROLE … RENAME TO …, or drop them"),
+        (server.names_taken.clone(), "roles with names that Regent reserves", "ALTER ROLE … RENAME TO …, or drop them"),
         (
             those(|one| !one.is_open),
-            "databases that let nobody in",
+            "databases that allow no connections",
             "ALTER DATABASE … ALLOW_CONNECTIONS true, unless another cluster has taken over",
         ),
-        (those(|one| !one.is_owned), "databases that the login may not close at the take-over", "GRANT owner TO login"),
+        (
+            those(|one| !one.is_owned),
+            "databases to which the login may not block connections at the cutover",
+            "GRANT owner TO login",
+        ),
     ];
     all.extend(lists.iter().filter_map(|(names, what, remedy)| Finding::about(true, names, what, remedy)));
     all.extend(traits::findings(databases.iter().flat_map(|one| &one.traits)));
@@ -161,9 +165,8 @@ pub(super) fn there(server: &Server, databases: &[Database]) -> Vec<Finding> {
 
 /// Of the cluster's own server beside it.
 pub(super) fn here(own: &Own, server: &Server, databases: &[Database]) -> Vec<Finding> {
-    let what = "the cluster has things of its own in the databases";
-    let mut all =
-        Vec::from_iter(Finding::about(true, &own.used, what, "move into a new one, without scripts of the first start"));
+    let what = "the cluster already has objects in the databases";
+    let mut all = Vec::from_iter(Finding::about(true, &own.used, what, "migrate into a new cluster, without bootstrap scripts"));
     all.extend((server.major > own.major).then(|| {
         Finding::refuse(
             format!("it is PostgreSQL {}, the members are {}", server.major, own.major),
@@ -174,12 +177,16 @@ pub(super) fn here(own: &Own, server: &Server, databases: &[Database]) -> Vec<Fi
     all.extend((own.workers <= databases.len() as u64).then(|| {
         let names =
             "max_logical_replication_workers, max_worker_processes and, from PostgreSQL 18 on, max_active_replication_origins";
-        let remedy = format!("say {needed} or more for {names} in `database.server_settings`; 19 databases are the most");
-        Finding::refuse(format!("each database needs a worker, one more copies, and the members have {}", own.workers), remedy)
+        let remedy =
+            format!("set {needed} or more for {names} in `database.server_settings`; at most 19 databases are supported");
+        Finding::refuse(
+            format!("each database needs a worker, plus one for copying, and the members have {}", own.workers),
+            remedy,
+        )
     }));
     let home = databases.iter().find(|one| one.name == HOME && one.locale != own.home_locale);
     all.extend(home.map(|home| {
-        let remedy = "found the cluster anew, with the same in `database.initdb_args`";
+        let remedy = "bootstrap the cluster again, with the source's values in `database.initdb_args`";
         Finding::refuse(format!("the database {HOME} has {} there, and {} here", home.locale, own.home_locale), remedy)
     }));
     all

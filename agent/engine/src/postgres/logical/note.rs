@@ -24,7 +24,7 @@ impl Logical {
     /// The own server cannot be asked.
     pub async fn note(&self) -> Result<Option<Note>, EngineError> {
         let target = self.here(HOME);
-        read(&mut target.connect(Call::new("see how far the move is", SHORT)).await?).await
+        read(&mut target.connect(Call::new("read the migration state", SHORT)).await?).await
     }
 
     /// Makes the first one, which tells which roles there were before.
@@ -33,7 +33,7 @@ impl Logical {
     /// There is one, or it is not known whether it was written.
     pub async fn begin(&self, note: Note) -> Result<(), EngineError> {
         let target = self.here(HOME);
-        let mut session = target.connect(Call::new("begin the move", SHORT)).await?;
+        let mut session = target.connect(Call::new("start the migration", SHORT)).await?;
         let own_roles =
             names(&mut session, "SELECT rolname::text AS name FROM pg_roles WHERE rolname !~ '^(pg_|regent(_|$))'").await?;
         let note = Note { own_roles: own_roles.into_iter().collect(), ..note };
@@ -45,7 +45,7 @@ impl Logical {
     /// # Errors
     /// The note is another one by now, or it is not known whether it was written.
     pub async fn swap(&self, old: &Note, new: Note) -> Result<Note, EngineError> {
-        let (target, call) = (self.here(HOME), Call::new("note how far the move is", SHORT));
+        let (target, call) = (self.here(HOME), Call::new("record the migration state", SHORT));
         let mut session = target.connect(call).await?;
         // Behind one that was given up, and still waits for a replica.
         session.run("BEGIN; LOCK TABLE pg_shdescription IN EXCLUSIVE MODE").await?;

@@ -21,7 +21,7 @@ impl Logical {
     /// The old server may still be closed.
     pub async fn give_back(&self, note: &Note) -> Result<Note, EngineError> {
         let target = self.there(CONTROL);
-        let mut control = target.connect(Call::new("open the old server", SHORT)).await?;
+        let mut control = target.connect(Call::new("unblock the source server", SHORT)).await?;
         see_same(&mut control, note).await?;
         let opening = self.swap(note, note.at(Stage::Opening)).await?;
         end_sessions(&mut control, AGENTS, &[]).await?;
@@ -42,7 +42,7 @@ impl Logical {
     /// The old server cannot be asked, or another one has its address.
     pub async fn open_databases(&self, note: &Note) -> Result<Vec<String>, EngineError> {
         let target = self.there(CONTROL);
-        let mut control = target.connect(Call::new("look at the old server", SHORT)).await?;
+        let mut control = target.connect(Call::new("inspect the source server", SHORT)).await?;
         see_same(&mut control, note).await?;
         names(&mut control, &format!("SELECT datname::text AS name FROM pg_database WHERE datallowconn AND {}", moved(note)))
             .await
@@ -70,7 +70,7 @@ pub(super) async fn shut(control: &mut Lease<'_>, note: &Note, spared: &[u32]) -
         if is_last {
             return Ok(());
         }
-        control.call().pause(LOOK, "those who are just logging in").await?;
+        control.call().pause(LOOK, "logins in progress").await?;
     }
 }
 
@@ -78,9 +78,7 @@ pub(super) async fn see_same(control: &mut Lease<'_>, note: &Note) -> Result<(),
     if control.row("SELECT system_identifier::text AS id FROM pg_control_system()").await?.text("id") == note.system_id {
         return Ok(());
     }
-    Err(control
-        .call()
-        .error(Fault::Foreign, "another server answers in the place of the one that was followed: correct `move_in.from`"))
+    Err(control.call().error(Fault::Foreign, "a different server now answers at the source's address: correct `move_in.from`"))
 }
 
 /// A condition on `datname`.

@@ -34,7 +34,7 @@ impl Logical {
     /// # Errors
     /// One of the servers cannot be asked; nothing follows then.
     pub async fn connect(&self, host: &dyn Host, note: &Note) -> Result<(), EngineError> {
-        let call = Call::new("go on from what the cluster holds", SHORT);
+        let call = Call::new("resume from the cluster's position", SHORT);
         let lent = self
             .here(HOME)
             .connect(call)
@@ -57,7 +57,7 @@ impl Logical {
         let files = anchors.into_iter().chain([settings::file(PASS_FILE, line)]).collect();
         replication_tls::write(host, files)
             .await
-            .map_err(|error| EngineError { doing: "write the old server's password", ..error })
+            .map_err(|error| EngineError { doing: "write the source server's password", ..error })
     }
 
     /// Lets the old server forget what no failover can lose.
@@ -65,7 +65,7 @@ impl Logical {
     /// # Errors
     /// It keeps more of its log until the next time.
     pub async fn confirm(&self) -> Result<(), EngineError> {
-        let (target, call) = (self.here(HOME), Call::new("tell the old server what the cluster holds", LONG));
+        let (target, call) = (self.here(HOME), Call::new("confirm the cluster's position to the source server", LONG));
         let mut here = target.connect(call).await?;
         let applied = here.rows(&self.applied()).await?;
         here.run("SELECT pg_logical_emit_message(true, 'regent', 'confirm')").await?;
@@ -83,7 +83,7 @@ impl Logical {
     /// Returns the name of the first, once the transactions have ended that run there.
     pub(super) async fn make_slots(&self, database: &str) -> Result<String, EngineError> {
         let target = patient(self.there(database), LONG);
-        let mut there = target.connect(Call::new("wait for the transactions that run there", LONG)).await?;
+        let mut there = target.connect(Call::new("wait for running transactions on the source", LONG)).await?;
         there.run(&format!("SELECT pg_create_logical_replication_slot({} || '{KEPT}', 'pgoutput')", self.slot())).await?;
         Ok(there.row(&self.copy_kept()).await?.text("name").to_owned())
     }
@@ -105,12 +105,12 @@ impl Logical {
     pub async fn resume(&self, database: &str) -> Result<(), EngineError> {
         self.rewind(database, false).await?;
         let enable = format!("ALTER SUBSCRIPTION {} ENABLE", self.name);
-        once(self.here(database), Call::new("let a subscription go on", SHORT), &enable).await.map(|_| ())
+        once(self.here(database), Call::new("resume a subscription", SHORT), &enable).await.map(|_| ())
     }
 
     /// Where the first slot cannot be made anew there is none afterwards, and the copy is given up.
     async fn rewind(&self, database: &str, is_new_run: bool) -> Result<(), EngineError> {
-        let call = Call::new("go on from what the cluster holds", SHORT);
+        let call = Call::new("resume from the cluster's position", SHORT);
         let exists = format!("SELECT FROM pg_database WHERE datname = {}", literal(database));
         if once(self.there(CONTROL), call, &exists).await?.is_empty() {
             return Ok(());
@@ -158,7 +158,7 @@ impl Logical {
 pub(super) async fn drop_slots(there: &mut Lease<'_>, which: &str) -> Result<(), EngineError> {
     let those = format!("FROM pg_replication_slots WHERE {which}");
     while !there.rows(&format!("SELECT pg_terminate_backend(active_pid) {those} AND active")).await?.is_empty() {
-        there.call().pause(LOOK, "the end of the cluster's streams").await?;
+        there.call().pause(LOOK, "the cluster's replication streams to end").await?;
     }
     there.run(&format!("SELECT pg_drop_replication_slot(slot_name) {those}")).await
 }

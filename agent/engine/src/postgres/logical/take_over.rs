@@ -47,7 +47,7 @@ impl Logical {
     /// # Errors
     /// The old server may be closed all the same, or the cluster have taken over: the note tells.
     pub async fn take_over(&self, note: &Note) -> Result<(Note, Instant), EngineError> {
-        let call = Call::new("catch up with the old server", CATCHES_UP);
+        let call = Call::new("catch up with the source server", CATCHES_UP);
         let targets: Vec<(&str, Target, Target)> =
             note.copies.keys().map(|name| (&**name, self.there(name), self.here(name))).collect();
         let (mut pairs, mut spared) = (Vec::new(), Vec::new());
@@ -62,7 +62,7 @@ impl Logical {
         see_same(&mut control, note).await?;
 
         let closing = self.swap(note, note.at(Stage::Closing)).await?;
-        let (closed, call) = (Instant::now(), Call::new("take over from the old server", CLOSED));
+        let (closed, call) = (Instant::now(), Call::new("cut over from the source server", CLOSED));
         control.go_on(call);
         pairs.iter_mut().flat_map(|pair| [&mut pair.there, &mut pair.here]).for_each(|session| session.go_on(call));
         shut(&mut control, note, &spared).await?;
@@ -76,7 +76,7 @@ impl Logical {
         for pair in &mut pairs {
             // Nobody gets in there again.
             if let Err(error) = pair.there.run(&self.unpublish()).await {
-                tracing::warn!(%error, database = pair.name, "the move's publication and schema stay on the old server");
+                tracing::warn!(%error, database = pair.name, "the migration's publication and schema remain on the source server");
             }
         }
         Ok((taken, closed))
@@ -87,7 +87,7 @@ impl Logical {
     /// # Errors
     /// It is not known whether the cluster has taken over: the note tells.
     pub async fn take_over_lost(&self, note: &Note) -> Result<Note, EngineError> {
-        let call = Call::new("take over without the old server", COUNTS);
+        let call = Call::new("cut over without the source server", COUNTS);
         for database in note.copies.keys() {
             let target = patient(self.here(database), COUNTS);
             let mut session = target.connect(call).await?;
@@ -104,7 +104,7 @@ impl Logical {
     /// # Errors
     /// The own server cannot be asked.
     pub async fn is_there(&self) -> Result<bool, EngineError> {
-        let call = || Call::new("look for the old server", CATCHES_UP);
+        let call = || Call::new("reach the source server", CATCHES_UP);
         let heard = format!(
             "SELECT FROM pg_stat_subscription WHERE subname = '{}' AND received_lsn IS NOT NULL \
              AND last_msg_receipt_time > now() - interval '5 s'",
@@ -132,11 +132,16 @@ impl Logical {
         let call = control.call();
         let prepared = format!("SELECT gid AS name FROM pg_prepared_xacts p (xid, gid, at, who, datname) WHERE {}", moved(note));
         if let Some(gid) = names(control, &prepared).await?.first() {
-            return Err(call.error(Fault::Refused, format!("the transaction '{gid}' is prepared there: have it decided first")));
+            return Err(call.error(
+                Fault::Refused,
+                format!("the transaction '{gid}' is prepared on the source: commit it or roll it back first"),
+            ));
         }
         for name in names(control, DATABASES).await?.iter().filter(|name| !note.copies.contains_key(*name)) {
             if name != HOME || once(self.there(HOME), call, &definitions::used()).await?.iter().any(|row| row.flag("used")) {
-                return Err(call.error(Fault::Refused, format!("the database {name} is new there, and is copied first")));
+                return Err(
+                    call.error(Fault::Refused, format!("the database {name} is new on the source, and must be copied first"))
+                );
             }
         }
         Ok(())
@@ -146,7 +151,9 @@ impl Logical {
         let print = there.row(&definitions::print(&self.name)).await?;
         let whole = here.row(&format!("SELECT (count(*) = max(number))::text AS whole FROM {}.marks", self.name)).await?;
         if note.copies.get(*name).and_then(Option::as_deref) != print.optional("print") || !whole.flag("whole") {
-            return Err(there.call().error(Fault::Refused, format!("{name} is not as it was copied, and is copied anew")));
+            return Err(there
+                .call()
+                .error(Fault::Refused, format!("{name} has changed since it was copied, and will be copied again")));
         }
         copy_sequences(there, here).await?;
         here.run(&format!("ALTER SUBSCRIPTION {} DISABLE", self.name)).await

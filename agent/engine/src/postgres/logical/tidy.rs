@@ -39,7 +39,7 @@ impl Logical {
     /// Something is left.
     pub async fn give_up(&self, database: &str) -> Result<(), EngineError> {
         self.unsubscribe(database).await?;
-        let (target, call) = (self.there(CONTROL), Call::new("clear the old server", SHORT));
+        let (target, call) = (self.there(CONTROL), Call::new("clean up the source server", SHORT));
         let mut control = target.connect(call).await?;
         let which = format!("datname = {}", literal(database));
         self.release(&mut control, &which).await?;
@@ -55,7 +55,7 @@ impl Logical {
     /// Some may be left.
     pub async fn renew_sessions(&self, note: &Note) -> Result<Note, EngineError> {
         let target = self.here(HOME);
-        let mut session = target.connect(Call::new("end the sessions that only read", SHORT)).await?;
+        let mut session = target.connect(Call::new("end the read-only sessions", SHORT)).await?;
         let now = literal(session.row("SELECT now()::text").await?.text("now"));
         let older = format!("backend_type = 'client backend' AND usename !~ '^regent(_|$)' AND backend_start < {now}");
         end_sessions(&mut session, &older, &[]).await?;
@@ -67,7 +67,7 @@ impl Logical {
     /// # Errors
     /// Something is left, for a table is busy.
     pub async fn tidy_here(&self, host: &dyn Host, note: &Note) -> Result<(), EngineError> {
-        let (home, call) = (self.here(HOME), Call::new("remove the move's triggers", SHORT));
+        let (home, call) = (self.here(HOME), Call::new("remove the migration's triggers", SHORT));
         let left = format!("SELECT datname::text AS name FROM pg_database WHERE {}", moved(note));
         for database in names(&mut home.connect(call).await?, &left).await? {
             self.unsubscribe(&database).await?;
@@ -91,7 +91,7 @@ impl Logical {
     /// It cannot be reached.
     pub async fn tidy_there(&self, note: &Note) -> Result<(), EngineError> {
         let target = self.there(CONTROL);
-        let mut control = target.connect(Call::new("clear the old server", SHORT)).await?;
+        let mut control = target.connect(Call::new("clean up the source server", SHORT)).await?;
         see_same(&mut control, note).await?;
         if note.lost {
             shut(&mut control, note, &[]).await?;

@@ -12,11 +12,11 @@ type Trait = (bool, &'static str, &'static str, fn() -> String);
 const TRAITS: &[Trait] = &[
     (
         true,
-        "tables without a primary key, whose rows nobody could change there while they are published",
+        "tables without a primary key, whose rows could not be changed on the source while they are published",
         "ALTER TABLE … ADD PRIMARY KEY, or ALTER TABLE … REPLICA IDENTITY FULL; generated columns do not count",
         || named(&format!("{LOGGED} AND NOT {IDENTIFIED}")),
     ),
-    (true, "tables and sequences whose owner's rights the login lacks", "GRANT owner TO login", || {
+    (true, "tables and sequences on which the login lacks owner privileges", "GRANT owner TO login", || {
         named("c.relkind IN ('r', 'p', 'S') AND NOT pg_has_role(c.relowner, 'USAGE')")
     }),
     (true, "tables whose policies hide rows from the login", "ALTER ROLE login BYPASSRLS", || {
@@ -24,22 +24,22 @@ const TRAITS: &[Trait] = &[
     }),
     (
         true,
-        "tables with triggers that would fire in the cluster once more",
+        "tables with triggers that would fire again in the cluster",
         "ALTER TABLE … ENABLE TRIGGER, without ALWAYS or REPLICA",
         || named("EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgenabled IN ('A', 'R'))"),
     ),
-    (true, "what logical replication does not carry", "keep it in ordinary tables, or move in without `logical`", || {
+    (true, "data that logical replication does not support", "store it in ordinary tables, or migrate without `logical`", || {
         "SELECT 'large objects' AS name WHERE EXISTS (SELECT FROM pg_largeobject_metadata) \
          UNION ALL SELECT 'tables of ' || extname FROM pg_extension WHERE extname IN ('timescaledb', 'citus')"
             .to_owned()
     }),
     (
         false,
-        "a row that breaks a check which is NOT VALID stops the copy of its table",
+        "a row that violates a NOT VALID check constraint stops the copy of its table",
         "ALTER TABLE … VALIDATE CONSTRAINT tells",
         || named("EXISTS (SELECT FROM pg_constraint WHERE conrelid = c.oid AND contype = 'c' AND NOT convalidated)"),
     ),
-    (false, "unlogged tables come without their rows", "ALTER TABLE … SET LOGGED where they matter", || {
+    (false, "unlogged tables come without their rows", "unlogged tables are migrated without their rows", || {
         named("c.relkind = 'r' AND c.relpersistence = 'u'")
     }),
     (false, "child tables get their inherited columns first", "name the columns in each INSERT and SELECT on them", || {
@@ -48,26 +48,21 @@ const TRAITS: &[Trait] = &[
     (false, "invalid indexes of these tables are not copied", "REINDEX them first", || {
         named("c.relkind = 'r' AND c.oid IN (SELECT indrelid FROM pg_index WHERE NOT indisvalid)")
     }),
-    (false, "materialized views are filled once, when the tables are copied", "refresh them after the take-over", || {
+    (false, "materialized views are filled once, when the tables are copied", "refresh them after the cutover", || {
         named("c.relkind = 'm'")
     }),
     (
         false,
-        "every member needs these extensions, and gets them in its own version",
+        "every member needs these extensions, and uses the version that it has installed",
         "install their packages before it starts",
         || "SELECT extname::text AS name FROM pg_extension WHERE extname <> 'plpgsql'".to_owned(),
     ),
-    (
-        false,
-        "what people have put into tables of extensions does not come along",
-        "put it there again after the take-over",
-        || {
-            "SELECT objid::regclass::text AS name FROM pg_depend JOIN pg_class c ON c.oid = objid \
+    (false, "user rows in extension tables are not migrated", "insert them again after the cutover", || {
+        "SELECT objid::regclass::text AS name FROM pg_depend JOIN pg_class c ON c.oid = objid \
          WHERE classid = 'pg_class'::regclass AND deptype = 'e' AND c.relkind = 'r'"
-                .to_owned()
-        },
-    ),
-    (false, "publications and subscriptions do not come along", "make them anew after the take-over", || {
+            .to_owned()
+    }),
+    (false, "publications and subscriptions are not migrated", "recreate them after the cutover", || {
         "SELECT pubname::text AS name FROM pg_publication WHERE pubname !~ '^regent_move_in' UNION ALL SELECT subname::text \
          FROM pg_subscription WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())"
             .to_owned()

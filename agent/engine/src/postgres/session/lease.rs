@@ -101,7 +101,7 @@ impl Lease<'_> {
 
     async fn attempt(&mut self, sql: &str, way: Way) -> Result<Vec<Row>, EngineError> {
         let Some(mut connection) = self.slot.get().take() else {
-            return Err(self.call.error(Fault::Unreachable, "the connection was given up"));
+            return Err(self.call.error(Fault::Unreachable, "the connection was abandoned"));
         };
         let answer = match way {
             Way::Simple => connection.fetch_all(sqlx::raw_sql(AssertSqlSafe(sql))),

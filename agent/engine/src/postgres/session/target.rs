@@ -188,7 +188,7 @@ impl Target {
             regent_login::connect(&options).await
         };
         match timeout_at(call.until, connect).await {
-            Err(_) => Err(call.error(Fault::Timeout, "no connection in time")),
+            Err(_) => Err(call.error(Fault::Timeout, "the connection timed out")),
             Ok(Err(error)) => match bridge.and_then(|bridge| bridge.failure()) {
                 Some(failure) => Err(call.error(Fault::Unreachable, failure)),
                 None => Err(from_sqlx(call, &error)),

@@ -28,17 +28,17 @@ fn what_keeps_a_server_from_being_followed_is_refused_with_a_remedy() {
     let cases = [
         (Server { major: 12, ..server() }, shop(), "the oldest"),
         (Server { is_standby: true, ..server() }, shop(), "standby"),
-        (Server { is_logical: false, ..server() }, shop(), "its log has not enough"),
+        (Server { is_logical: false, ..server() }, shop(), "its WAL level is too low"),
         (Server { free_slots: 3, ..server() }, shop(), "4 are needed"),
         (Server { free_streams: 2, ..server() }, shop(), "3 are needed"),
         (Server { may_replicate: false, ..server() }, shop(), "may not replicate"),
         (Server { may_end_sessions: false, ..server() }, shop(), "may not end sessions"),
         (Server { trusts: true, ..server() }, shop(), "no password"),
         (Server { keeps_all: true, ..server() }, shop(), "fill its disk"),
-        (Server { names_taken: vec!["regent".to_owned()], ..server() }, shop(), "names that Regent needs"),
+        (Server { names_taken: vec!["regent".to_owned()], ..server() }, shop(), "names that Regent reserves"),
         (Server { others_slots: vec!["regent_move_in_1_5".to_owned()], ..server() }, shop(), "another cluster"),
-        (server(), Database { is_open: false, ..shop() }, "let nobody in: shop"),
-        (server(), Database { is_owned: false, ..shop() }, "may not close"),
+        (server(), Database { is_open: false, ..shop() }, "allow no connections: shop"),
+        (server(), Database { is_owned: false, ..shop() }, "may not block connections"),
         (server(), Database { traits: vec![(0, "shop: public.log".to_owned())], ..shop() }, "published: shop: public.log"),
     ];
     for (server, database, words) in cases {
@@ -57,7 +57,7 @@ fn what_the_owner_of_a_managed_database_cannot_mend_is_only_told() {
 fn a_cluster_that_cannot_take_it_says_why() {
     let home = Database { name: HOME.to_owned(), locale: "ENCODING 'LATIN1'".to_owned(), ..shop() };
     let cases = [
-        (Own { used: vec!["app".to_owned()], ..own() }, shop(), "things of its own"),
+        (Own { used: vec!["app".to_owned()], ..own() }, shop(), "already has objects"),
         (Own { major: 12, ..own() }, shop(), "the members are 12"),
         (Own { workers: 1, ..own() }, shop(), "needs a worker"),
         (own(), home, "LATIN1"),
