@@ -1,5 +1,5 @@
-//! Data that Regent did not make: its own accounts and tables are made in them, or taken out again, by a server that nobody but the agent
-//! reaches.
+//! Adoption of existing data. Regent's accounts and tables are created or removed on a temporary server that only the agent can
+//! reach.
 //!
 //! ```text
 //!   private start ─► until_up ─► accounts and tables, without a trace in the history ─► one logged write ─► clean stop

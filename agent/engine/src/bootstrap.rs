@@ -1,11 +1,11 @@
-//! How a first database is made, and the user's own scripts in it: what the images do with `/docker-entrypoint-initdb.d`.
+//! Bootstrap of the first database, including user scripts like those that images run from `/docker-entrypoint-initdb.d`.
 //!
 //! ```text
 //!   BeginData ─► system tables, accounts ─► a server that only its socket reaches, without history ─► scripts ─► stop ─► EndData
 //! ```
 //!
-//! They run where the server runs (the supervisor starts them), once in the life of a cluster: by whoever initialises the first
-//! database. The others are copies. One that fails leaves nothing: the next attempt begins with an empty directory.
+//! The supervisor runs the scripts next to the server, once per cluster, on the bootstrap member. The other members are clones. A
+//! failed script leaves nothing behind: the next attempt starts with an empty directory.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! People's own rules for clients (PostgreSQL): where they stand, what they say, and what of them is not taken.
+//! Custom client authentication rules for PostgreSQL: their source, contents and validation.
 //!
-//! They have the form of `pg_hba.conf` and `pg_ident.conf`. Regent's own lines stand before them ([`crate::postgres`]), so they let nobody
-//! in as Regent; what tries to is refused here all the same, by name, before a server sees it.
+//! They have the format of `pg_hba.conf` and `pg_ident.conf`. Regent's own lines precede them ([`crate::postgres`]), so they
+//! cannot admit a client as Regent. Rules that name Regent's accounts are still rejected here, before a server sees them.
 
 mod check;
 mod inherit;

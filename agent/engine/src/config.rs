@@ -1,4 +1,4 @@
-//! What an engine is told at start.
+//! The engine's configuration.
 
 use std::path::PathBuf;
 use std::sync::Arc;

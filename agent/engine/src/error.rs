@@ -1,4 +1,4 @@
-//! What went wrong with a server, told apart as far as anybody can act on it.
+//! Engine errors, classified as far as a caller or an operator can act on the difference.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! A server that Regent did not make, asked while it runs: what keeps it from being adopted, what Regent takes over, what comes along.
+//! Preflight checks of a running server before adoption: blockers, the settings that Regent overrides, and those that it keeps.
 //!
 //! ```text
 //!   the old server ── questions only ──► facts ── judge, pure ──► findings, each with its remedy

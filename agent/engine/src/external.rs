@@ -1,11 +1,11 @@
-//! A server outside of the cluster, which takes the writes until the cluster takes over from it.
+//! The source server: an external primary that takes the writes until the cutover.
 //!
 //! ```text
-//!   examine ──► admit: Regent's accounts, which come to all members with its data ──► look, again and again
+//!   examine ──► admit: Regent's accounts, which come to all members with its data ──► look, periodically
 //!   close ──► its last position ──► it stays closed; or open: it goes on as before
 //! ```
 //!
-//! Replicas receive from it as from any primary, by the accounts that are made there.
+//! Members replicate from it as from any primary, with the accounts that Regent creates there.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What an engine needs of the machine: the supervisor, which alone touches processes and the data directory.
+//! The engine's interface to the supervisor, which alone manages processes and the data directory.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! How much of its log a server keeps because it is in no backup yet. Pure.
+//! Retention of WAL or binlog that is not archived yet. Pure.
 //!
-//! Primaries and replicas keep it alike: whoever takes over stores it out of its own log. What would take more than a third of the room is
-//! let go: then the backups have a gap, and the database goes on.
+//! Replicas retain it too, because a new primary archives from its own log. A log that would take more than a third of the
+//! available disk space is released: the archive then has a gap, but the database keeps running.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Data of one major version become those of the next.
+//! Major version upgrade of a data directory.
 //!
 //! ```text
 //!   a copy of the data ─ start, promote, stop ─► [ old ] ─ initdb, pg_upgrade ─► [ new ] ─ start, look around, stop ─► a first database

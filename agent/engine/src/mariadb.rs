@@ -1,20 +1,7 @@
 //! MariaDB 10.11 and newer.
 //!
-//! ```text
-//!   accounts  who may connect        launch   how the server is started
-//!   state     what a server says     relay    replay of relay logs at a start
-//!   receive   freeze, follow         write    promote, demote, fence, the door
-//!   sync      the sync set           copy     initialise, donation, reclone
-//!   emptied   tables in memory                     hold     writes that read_only does not stop
-//!   upgrade   system tables of a newer version     outside  a server outside, and `dump`, its copy
-//!   engine    the calls of the trait               role     becomes the primary, and stops being it
-//!   recover   what was received is applied first   marker   proof that a rule is in force
-//!   heard     what comes from the primary          review   what nobody but a person can decide
-//!   origins   clients' own addresses from a router replaced a former primary's start
-//! ```
-//!
-//! The agent speaks to `extra_port`, so that exhausted client connections never shut it out. Its sessions write no binlog;
-//! only the marker of [`crate::traits::SyncReplication::confirm_rule`] is history.
+//! The agent connects to `extra_port`, so exhausted client connections never lock it out. Its sessions write no binlog, except
+//! for the marker of [`crate::traits::SyncReplication::confirm_rule`].
 //!
 //! There is no `offline_mode`: clients are kept out by `init_connect` ([`launch`]), which every server starts with.
 

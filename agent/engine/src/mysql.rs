@@ -9,7 +9,7 @@
 //!   probe_connect ────────┘ clients' port
 //! ```
 //!
-//! Nothing here ever releases a commit that waits, but `set_rule(none)`: no SIGTERM, no semi-sync switched off elsewhere.
+//! Only `set_rule(none)` releases a waiting commit. Nothing else here sends SIGTERM or switches semi-sync off.
 
 mod accounts;
 mod adopt;

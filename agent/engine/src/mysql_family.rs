@@ -1,4 +1,4 @@
-//! What MySQL and MariaDB share.
+//! Code shared by MySQL and MariaDB.
 
 pub(crate) mod blockers;
 pub(crate) mod clients;

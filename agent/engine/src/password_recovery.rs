@@ -1,7 +1,7 @@
-//! Data whose passwords are lost: how their server is started once so that it takes those of the configuration.
+//! Recovery from lost passwords: a one-time start that resets them to the configured ones.
 //!
-//! MySQL and MariaDB run a file of statements before they answer anybody, without a trace in the history. PostgreSQL lets the agent in by
-//! the socket alone, which is private to the member, until a promotion has written the passwords.
+//! MySQL and MariaDB run an init file before they accept connections, without binary logging. PostgreSQL trusts the agent on the
+//! member's private socket until a promotion has written the passwords.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Passwords are changed while the servers run.
+//! Online rotation of Regent's own passwords.
 
 use std::time::Duration;
 

@@ -9,15 +9,15 @@
 //!                       primary ──► stop fast ──► stopped_position (directory) ──► start …
 //! ```
 //!
-//! A server in recovery is the only thing that is ever started, a restarted former primary included: it replays its WAL,
-//! stays in recovery, and becomes writable by a promotion to a new timeline when it is appointed again.
+//! Every server starts in recovery, including a former primary. It replays its WAL, and becomes writable only by a promotion to a
+//! new timeline.
 //!
-//! There is no fence in place: a running primary cannot be made read-only for sessions that exist, so [`crate::traits::Replication::demote`]
-//! says stop it and [`crate::traits::Replication::soft_fence`] refuses. A stop, fast or immediate, acknowledges no commit that waits: its
-//! backend ends without an answer to the client.
+//! A running primary cannot be made read-only for existing sessions. So [`crate::traits::Replication::demote`] requests a
+//! shutdown, and [`crate::traits::Replication::soft_fence`] refuses. A fast or immediate shutdown acknowledges no waiting commit:
+//! its backend exits without answering the client.
 //!
-//! Three connections are kept, all in slots that are reserved for superusers: for orders, for looks, and for commits that must
-//! wait. The failover path opens no other (follow opens them ahead).
+//! Three persistent connections use superuser-reserved slots: for commands, for status queries, and for commits that must wait.
+//! The failover path opens no other, because `follow` opens them in advance.
 
 mod adopt;
 mod archiving;

@@ -1,13 +1,13 @@
-//! Who a database server is to those of other members, and they to it.
+//! TLS identity and trust between the members' database servers.
 //!
 //! ```text
 //!   agent ── certify ──► [ Wire ] ── start_files ──► data directory: own certificate and key, anchors of the others
 //!   other agents ── learn ──►┘  └── trust, anchors ──► receivers, copies, the agent's own sessions
 //! ```
 //!
-//! Each member's server shows a certificate of the member's own little CA ([`Authority`]), or one of people's; MySQL makes a CA and a
-//! certificate for itself. What verifies it is told from agent to agent, whose connections are authenticated. So a certificate is believed
-//! at one member's address only, whatever names are in it.
+//! Each server presents a certificate from its member's own CA ([`Authority`]) or from the user. MySQL generates its own CA and
+//! certificate. Agents exchange the trust anchors over authenticated connections. So a certificate is trusted at one member's
+//! address only, whatever names it contains.
 
 mod authority;
 mod bridge;

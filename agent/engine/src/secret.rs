@@ -5,8 +5,8 @@
 //!               old     what they may have still
 //! ```
 //!
-//! All clones change together. Whoever is refused with one line tries the others, so that the order in which members, accounts and
-//! replicas hear of a change does not matter.
+//! All clones change together. A login that is refused with one line tries the others, so members, accounts and replicas may
+//! learn of a change in any order.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

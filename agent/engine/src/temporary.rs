@@ -1,12 +1,12 @@
-//! A server that nobody but this process reaches: a copy that becomes a base, or data upon which an archived log is replayed.
+//! A temporary server that only this process can reach. It prepares a base backup, or replays archived WAL or binlog.
 //!
 //! ```text
 //!   base      copy ─► start ─► detach ─► read_all ─► stop ─► (stored) ─► start ─► try_out ─► stop
 //!   restore   [ base, log ] ─► start with `replay` ─► begin ─► replayed, again and again ─► finish ─► stop
 //! ```
 //!
-//! The log was cut where it is to end, so a replay applies all that there is. Who calls these decides by positions whether it has
-//! succeeded: no server says that it lacks what it was never given.
+//! The log is already cut at the recovery target, so a replay applies all of it. The caller checks success by position, because a
+//! server cannot report transactions that it was never given.
 
 use std::time::Duration;
 

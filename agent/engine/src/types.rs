@@ -1,4 +1,4 @@
-//! What engines are asked and answer.
+//! Argument and result types of the engine traits.
 
 use regent_core::message::Unfit;
 use regent_core::{MemberId, Position};

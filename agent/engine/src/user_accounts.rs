@@ -1,7 +1,6 @@
-//! Accounts of people's: another password, beside which the old one stays good until an instant.
+//! Password rotation for user accounts. The old password stays valid until an expiry time.
 //!
-//! What is to end, and when, is written where the accounts are, and comes to the replicas with them: whoever is primary at that instant
-//! ends it.
+//! The expiry is stored with the accounts and replicates with them, so the primary at that time enforces it.
 
 use std::time::Duration;
 

@@ -1,11 +1,12 @@
-//! What a server's tables hold, as numbers that can be compared with another server's.
+//! Table checksums for consistency checks between servers.
 //!
 //! ```text
 //!   piece (table, after a key, so many rows) ──► one SELECT ──► count, hash, last key; then the position
 //! ```
 //!
-//! PostgreSQL's reader is among its other files. Sessions of their own, without locks; each statement has a limit in the server, too.
-//! Nothing of the user's is run: a view, a generated column or a cast could be a function, and ours are the rights of an administrator.
+//! PostgreSQL's reader is in that engine's module. Readers use separate sessions without locks, and each statement also has a
+//! server-side limit. No user code is run: a view, a generated column or a cast could call a function with Regent's
+//! administrative privileges.
 
 mod family;
 mod mariadb;

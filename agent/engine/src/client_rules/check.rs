@@ -1,4 +1,4 @@
-//! What of people's rules is not taken. The server itself says what it does not understand.
+//! Rejects client rules that Regent does not support. The server itself reports syntax errors.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! Rules of a server that people reached directly, as they count where they come by routers too.
+//! Converts the client rules of an adopted server, whose clients connected directly, so that they also cover routed clients.
 
 use std::net::IpAddr;
 

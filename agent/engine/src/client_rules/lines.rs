@@ -1,4 +1,4 @@
-//! Lines of `pg_hba.conf` and `pg_ident.conf`, taken apart as the server does it (`next_token` in its `hba.c`).
+//! Tokenizes `pg_hba.conf` and `pg_ident.conf` as the server does (`next_token` in its `hba.c`).
 
 use std::iter::Peekable;
 use std::str::Chars;

@@ -1,4 +1,4 @@
-//! MySQL and MariaDB: what keeps a running server from being adopted, and what people should know.
+//! Adoption blockers and warnings for MySQL and MariaDB.
 
 use regent_core::{EngineKind, Position};
 

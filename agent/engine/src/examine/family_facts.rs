@@ -1,4 +1,4 @@
-//! What a running MySQL or MariaDB server is asked, and what it answered.
+//! The preflight queries for MySQL and MariaDB, and their results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A MySQL or MariaDB server outside that members are to receive from: what keeps them from it, and what does not come along.
+//! Preflight checks of a MySQL or MariaDB source server: replication blockers, and objects that are not migrated.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! People's settings of a MySQL or MariaDB server, as its variables tell them: files with their includes, the command line and what was
-//! persisted look the same there.
+//! Reads the user's parameters from the variables of a MySQL or MariaDB server. That covers option files with their includes, the
+//! command line and persisted values alike.
 
 use std::collections::BTreeMap;
 

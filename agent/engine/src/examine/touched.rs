@@ -1,5 +1,5 @@
-//! A variable that the server calls changed while it ran. MySQL says so, too, once any session has set it for itself, and has forgotten
-//! then that a file gave it. Regent's own sessions ([`crate::mysql_family::setup`]) and most drivers do that.
+//! Variables that the server reports as changed at runtime. MySQL also reports that once any session has set its own value, and
+//! then forgets that a file set the variable. Regent's sessions ([`crate::mysql_family::setup`]) and most drivers cause this.
 
 use regent_core::EngineKind;
 

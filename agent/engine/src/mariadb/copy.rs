@@ -1,12 +1,12 @@
-//! New data directories: made from nothing, or copied from another member's server.
+//! Creates a data directory, either empty or as a clone of another member.
 //!
 //! ```text
 //!   donor:      mariadb-backup --stream ──► FIFO ─ ─ (the agents carry it) ─ ─► FIFO
 //!   recipient:                                      mbstream -x ◄──┘   then --prepare, all in <data>.new
 //! ```
 //!
-//! The copy has no binlog. Where it was taken stands in a file of the backup's; [`take_position`] makes it the copy's
-//! `gtid_slave_pos` at its first start, and until it has a binlog of its own.
+//! A clone has no binlog. A file in the backup records its position. [`take_position`] sets `gtid_slave_pos` from it at each
+//! start until the clone has a binlog of its own.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,11 +1,12 @@
-//! A copy of a server that gives its files to nobody: a consistent dump, read into a new directory while people write on.
+//! Logical copy of a source server whose files are inaccessible. A consistent dump is loaded into a new directory while writes
+//! continue.
 //!
 //! ```text
-//!   <data>.new:  system tables ─► a server for the agent alone ◄── copy, compare ── the server outside
+//!   <data>.new:  system tables ─► a server for the agent alone ◄── copy, compare ── the source server
 //!                                   └ accounts of Regent's, gtid_slave_pos: from there on it receives
 //! ```
 //!
-//! The dump is of one snapshot, whose GTID it tells. Accounts come as the rows of their tables: nothing of them is said anew.
+//! The dump is of one snapshot with a known GTID. Accounts are copied as rows of the grant tables, not recreated by statements.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! Tables in memory, which a start has emptied.
+//! MEMORY tables, which a restart empties.
 //!
-//! The server writes that to its binlog as soon as somebody opens one, even when it is read-only (MDEV-38600). On a primary that is
-//! right: its replicas empty theirs. On a replica it is a transaction of its own, under the number of the primary's next one, which
-//! could not be applied any more.
+//! The server logs the truncation when a table is first opened, even if it is read-only (MDEV-38600). On a primary that is
+//! correct: its replicas empty theirs. On a replica it is an errant transaction with the sequence number of the primary's next
+//! one, which then cannot be applied.
 
 use super::relay::STATEMENT;
 use crate::mysql_family::session::{Call, Session, SqlError, identifier};

@@ -1,12 +1,12 @@
-//! A MariaDB server outside of the cluster: see [`crate::external`].
+//! A MariaDB source server: see [`crate::external`].
 //!
 //! ```text
 //!   close   a table is the mark ─► read_only ─► no events ─► all accounts but the cluster's are locked ─► everybody's session is ended
 //!   open    all of it back, the mark last
 //! ```
 //!
-//! `read_only` binds neither whoever has all rights nor scheduled events, and is gone after a restart. Locked accounts stay locked. Whom a
-//! person has locked before is not in the mark, and stays so.
+//! `read_only` stops neither privileged accounts nor scheduled events, and is lost at a restart. Account locks persist. Accounts
+//! that the user had already locked are not listed in the marker table, and stay locked.
 
 use std::time::Duration;
 

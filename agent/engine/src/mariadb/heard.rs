@@ -1,4 +1,4 @@
-//! What comes from the primary, and how long nothing came.
+//! Tracks traffic from the primary, and the time since the last of it.
 
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};

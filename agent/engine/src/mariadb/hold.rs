@@ -1,8 +1,7 @@
-//! Writes that `read_only` does not stop: of accounts with READ ONLY ADMIN (whoever was granted ALL has it), and of scheduled events,
-//! which are dropped when they are over, on a read-only server too.
+//! Blocks writes that bypass `read_only`: those of accounts with READ ONLY ADMIN (part of ALL), and the dropping of expired
+//! scheduled events.
 //!
-//! Between a demotion and what comes next they would be acknowledged, and no position would tell of them. A global read lock holds
-//! them up:
+//! After a demotion such writes would be acknowledged but missing from the final position. A global read lock blocks them:
 //!
 //! ```text
 //!   read_only ON ─► lock ─► final position …  another primary: whoever would write is ended ─► unlock ─► follow

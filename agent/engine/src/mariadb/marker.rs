@@ -1,4 +1,4 @@
-//! A write that replicas acknowledge proves that a rule is in force.
+//! The marker write, whose acknowledgement by replicas proves that a sync rule is in force.
 
 use std::sync::Arc;
 use std::time::Duration;

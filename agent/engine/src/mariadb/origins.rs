@@ -1,4 +1,4 @@
-//! Whether a server takes a client's own address from a router.
+//! Checks whether the server accepts the PROXY protocol from a router.
 
 use std::net::IpAddr;
 

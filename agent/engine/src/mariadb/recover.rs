@@ -1,4 +1,4 @@
-//! What was received before a start is applied before anything else.
+//! Applies the relay log from before a restart, ahead of any other operation.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

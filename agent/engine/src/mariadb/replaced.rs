@@ -1,4 +1,5 @@
-//! The start of a former primary: it gives up what nobody acknowledged ([`regent_supervisor::binlog`]), and follows without a copy.
+//! Starts a former primary. It discards unacknowledged transactions ([`regent_supervisor::binlog`]) and rejoins without a
+//! reclone.
 //!
 //! ```text
 //!   Start ──► started                            the successor has all, or the end of the log cannot be given up

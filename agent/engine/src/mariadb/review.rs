@@ -1,4 +1,4 @@
-//! What works today and harms one day: nobody but a person can decide it.
+//! Periodic checks for latent problems that need an operator's decision.
 
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};

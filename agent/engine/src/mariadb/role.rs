@@ -1,4 +1,4 @@
-//! A server becomes the primary, and stops being it.
+//! Transitions into and out of the primary role.
 
 use std::sync::Arc;
 use std::time::Duration;

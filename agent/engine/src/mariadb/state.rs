@@ -1,4 +1,4 @@
-//! What a server says about itself, read in one round trip.
+//! The server's state, read in one round trip.
 
 use std::collections::BTreeMap;
 

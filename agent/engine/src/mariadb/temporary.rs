@@ -1,7 +1,7 @@
-//! A server of one's own: a copy that becomes a base, and archived binary logs that are applied upon it.
+//! A temporary MariaDB server, which prepares a base backup or applies archived binlogs to one.
 //!
-//! The logs lie there as relay logs, and are applied as those of a replica whose primary is gone ([`super::relay`]): from the first
-//! transaction that the base lacks, with the GTIDs that they had.
+//! The binlogs are installed as relay logs and applied as on a replica without a primary ([`super::relay`]): from the first
+//! transaction that the base backup lacks, with their original GTIDs.
 
 use std::time::Duration;
 

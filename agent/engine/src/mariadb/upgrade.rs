@@ -1,5 +1,6 @@
-//! The system tables of a server of a newer series: it never changes them by itself, and does without procedures and events until
-//! somebody runs `mariadb-upgrade`. Regent does, on each member: after the first start, before anything is applied, without the binlog.
+//! Upgrades the system tables after a major upgrade. The server never does so itself, and lacks procedures and events until
+//! `mariadb-upgrade` has run. Regent runs it on each member after the first start, before anything is applied, without binary
+//! logging.
 
 use std::time::Duration;
 

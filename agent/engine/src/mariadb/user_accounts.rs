@@ -1,5 +1,5 @@
-//! Other passwords for people's accounts. One of MariaDB's can know several ways to log in: the old password is the second one, until the
-//! instant that stands beside it.
+//! Password rotation for user accounts. A MariaDB account can have several authentication methods. The old password is the second
+//! one, stored with its expiry time.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Opening and closing writes: promote, demote, fence, and the door for clients.
+//! Enables and blocks writes: promotion, demotion, fencing and client admission.
 
 use std::time::Duration;
 

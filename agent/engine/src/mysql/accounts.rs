@@ -2,10 +2,11 @@
 //!
 //! * `regent`: the agent's own, from 127.0.0.1 and the socket only;
 //! * `regent_m<ID>`: one a member, so that the primary can lock one member out;
-//! * `root`: people's, where a password is given; cannot pass the fences;
+//! * `root`: the user's, where a password is given; cannot pass the fences;
 //! * `regent_clone`: takes copies, also for a member that is locked out.
 //!
-//! Regent's own accounts are made by their passwords' hashes and never expire: no policy for passwords, whenever it came, can refuse them.
+//! Regent's accounts are created from password hashes and never expire, so no password policy, present or future, can reject
+//! them.
 //!
 //! The replication accounts lack `CONNECTION_ADMIN` on purpose: `offline_mode` ends their streams, so that a fenced
 //! primary cannot be acknowledged any more, and a leaked password of theirs kills nothing.

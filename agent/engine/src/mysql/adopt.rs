@@ -1,4 +1,4 @@
-//! Regent's accounts and tables in data that it did not make, and out of them again.
+//! Creates Regent's accounts and tables in adopted data, and removes them on rollback.
 
 use regent_core::MemberId;
 use regent_supervisor::protocol::Ask;

@@ -1,10 +1,11 @@
-//! A member that receives from a server without GTIDs, by file and position ([`super::log_place`]).
+//! Replication by file and position from a source server without GTIDs ([`super::log_place`]).
 //!
 //! ```text
-//!   the dump's place ─► receive from there ─► … ─► a take-over ─► the place becomes a part of its GTIDs, for good ─► as any member
+//!   the dump's position ─► receive from there ─► … ─► a cutover ─► the position becomes a part of its GTIDs, for good ─► as any member
 //! ```
 //!
-//! It holds what it has applied, and no more: relay logs are thrown away whenever the applier has stood still. Nobody waits for them.
+//! The member's position counts only applied transactions, because relay logs are discarded whenever the applier has stopped. No
+//! commit waits for them.
 
 use std::time::Duration;
 

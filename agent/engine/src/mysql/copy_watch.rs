@@ -1,4 +1,4 @@
-//! How far a copy has come, and when it is given up: never while it makes progress.
+//! Monitors a clone, and aborts it only if it makes no progress.
 
 use std::time::Duration;
 

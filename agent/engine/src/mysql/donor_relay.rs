@@ -1,4 +1,4 @@
-//! A way to a donor that is known by an IPv6 number: the copier takes names and IPv4 numbers only.
+//! A TCP relay to a donor with an IPv6 address. The clone plugin accepts only host names and IPv4 addresses.
 //!
 //! ```text
 //!   copier ──► 127.0.0.1:<port> ── the agent ──► [donor]:port      TLS goes through: the password is seen by nobody

@@ -1,12 +1,12 @@
-//! A copy of a server that gives no clone to this member, being of an earlier series, managed, or without the plugin or GTIDs: a consistent
-//! dump, read into a new directory while people write on.
+//! Logical copy of a source server that cannot be cloned: it has an earlier major version, is managed, or lacks the plugin or
+//! GTIDs. A consistent dump is loaded into a new directory while writes continue.
 //!
 //! ```text
-//!   <data>.new:  an empty database ─► a server for the agent alone ◄── copy, compare ◄── gate ◄── the server outside
-//!                  └ started once more: the system tables, which came with the dump, are brought to this series
+//!   <data>.new:  an empty database ─► a server for the agent alone ◄── copy, compare ◄── gate ◄── the source server
+//!                  └ started once more: the system tables, which came with the dump, are brought to this major version
 //! ```
 //!
-//! Accounts come as the rows of their tables, of the same instant as all others. Those of Regent's that are not among them are made then.
+//! Accounts are copied as rows of the grant tables, from the same snapshot. Regent's missing accounts are created afterwards.
 
 use std::path::Path;
 

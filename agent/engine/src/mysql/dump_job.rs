@@ -1,4 +1,4 @@
-//! What the dump program and the server that reads it are told: see [`super::dump`].
+//! Options for the dump program and for the server that loads the dump: see [`super::dump`].
 
 use std::path::Path;
 

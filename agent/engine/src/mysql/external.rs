@@ -1,8 +1,8 @@
-//! A MySQL server outside of the cluster: see [`crate::external`].
+//! A MySQL source server: see [`crate::external`].
 //!
-//! It is closed by `super_read_only`, which binds everybody, is kept over a restart, and leaves replicas attached. People close servers so,
-//! too: what an agent has closed bears a mark, which is the first that is written and the last that is taken away.
-//! A managed one ([`crate::mysql_family::privileges`]) is closed by people, and its provider may offer `read_only` alone.
+//! Writes are blocked by `super_read_only`, which applies to all accounts, is persisted, and leaves replicas connected. Operators
+//! set it too, so the agent writes a marker first and removes it last. On a managed server ([`crate::mysql_family::privileges`])
+//! the operator blocks writes, and the provider may offer only `read_only`.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The instant of a dump: nobody commits while its snapshot is made, so it is known exactly, by GTIDs or a place in the log.
+//! The snapshot barrier of a dump. Commits are blocked while the snapshot is taken, so its GTIDs or binlog position are known
+//! exactly.
 //!
 //! ```text
 //!   a moment without long statements ─► nobody commits ─► position ─► snapshot ─► the position has not moved ─► unlock

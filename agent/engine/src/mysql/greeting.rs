@@ -1,7 +1,7 @@
-//! What the server runs for each new session (`init_connect`).
+//! Checks `init_connect`, which the server runs for each new session.
 //!
-//! It ends a session in which that fails, and runs it for replicas, too, who have no rights but one. In the settings such a value does not
-//! count; what somebody sets or persists on the server itself is seen here.
+//! The server ends a session in which it fails, and also runs it for replicas, which have only one privilege. Such a value in
+//! Regent's configuration is ignored. This module detects one that was set or persisted on the server itself.
 
 use regent_core::server_settings::{only_sets, plain_name};
 

@@ -1,4 +1,4 @@
-//! What a server must not keep when its agent goes and an older one may come.
+//! Clears server state that must not remain when the agent exits, because an older agent may take over.
 
 use regent_core::MemberId;
 

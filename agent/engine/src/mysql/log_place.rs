@@ -1,11 +1,11 @@
-//! A place in the binary log of a server without GTIDs, written as GTIDs, so that it compares as any position does.
+//! The binlog position of a server without GTIDs, encoded as a GTID set so that it compares like any other position.
 //!
 //! ```text
 //!   binlog.000007:1234 of the server 3e11fa47-71ca-11e1-…   =   3e11fa47-71ca-0000-…:1-(7 × 2³⁶ + 1234)
 //! ```
 //!
-//! A member's applier numbers what it commits 1, 2, 3 … under the same name. A transaction has more than one byte, so these are always a
-//! part of the place that it has reached, and nothing rests on members having counted alike.
+//! A member's applier numbers its commits 1, 2, 3 … under the same UUID. A transaction is longer than one byte, so these GTIDs
+//! are always a subset of the encoded position, and members need not have counted alike.
 
 use regent_core::EngineKind;
 use regent_core::position::GtidSet;

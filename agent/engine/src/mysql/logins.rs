@@ -1,4 +1,4 @@
-//! The first login of a driver that speaks without TLS.
+//! Fills the authentication cache for clients that connect without TLS.
 //!
 //! `caching_sha2_password` takes a password without TLS only from an account that has logged in with TLS since the server started: what
 //! worked until a failover would be refused after it. So the agent logs in once, as those accounts whose passwords it knows, whenever a

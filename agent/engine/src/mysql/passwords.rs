@@ -1,4 +1,4 @@
-//! Other passwords for Regent's accounts. The old ones stay good beside them, so that no stream ends and none fails to begin.
+//! Password rotation for Regent's accounts. The old passwords stay valid too, so replicas neither disconnect nor fail to connect.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Becoming writable, and ceasing to be.
+//! Promotion, demotion and fencing.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

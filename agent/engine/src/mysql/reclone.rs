@@ -1,13 +1,13 @@
-//! Making data directories: the first one, and copies of a donor's.
+//! Creates a data directory, either empty or as a clone of a donor.
 //!
 //! ```text
 //!   copier: the member's own server, as it is ── CLONE INSTANCE … DATA DIRECTORY ──► <data>.new     donor ──┘
 //!           a scratch server in <data>.scratch (when the own directory is empty or does not start)
 //! ```
 //!
-//! The copier runs as a job, not as the member's server: nobody but the agent reaches it, it stays read-only, and its end
-//! is no crash. `CLONE … DATA DIRECTORY` needs no writable server (run on 9.7), and leaves the donor's `auto.cnf` out, so the
-//! copy gets an identity of its own.
+//! The copier (the clone recipient) runs as a job, not as the member's server: only the agent reaches it, it stays read-only, and
+//! its exit does not count as a crash. `CLONE … DATA DIRECTORY` needs no writable server (tested on 9.7), and omits the donor's
+//! `auto.cnf`, so the clone gets its own identity.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! A replica's life: receive, and stop receiving for good.
+//! Starts replication, and stops it for a failover.
 //!
 //! Relay logs hold acknowledged transactions that are not applied yet. A change of source deletes them when both threads
 //! stand still, so the applier runs whenever the source is changed.

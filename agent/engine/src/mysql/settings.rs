@@ -1,7 +1,7 @@
 //! The server's arguments: what high availability needs, what the user may change, and what the user may not.
 //!
 //! ```text
-//!   mysqld  --no-defaults  [ defaults ]  [ the user's ]  [ owned ]  [ persisted by people, and not owned ]      the last one wins
+//!   mysqld  --no-defaults  [ defaults ]  [ the user's ]  [ owned ]  [ persisted by the user, and not owned ]      the last one wins
 //! ```
 //!
 //! The last part is the supervisor's: the file is in the data directory.

@@ -1,4 +1,4 @@
-//! What the server says of itself, read in one round trip.
+//! The server's state, read in one round trip.
 
 use regent_core::Position;
 use regent_core::position::GtidSet;

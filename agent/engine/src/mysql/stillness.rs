@@ -1,7 +1,7 @@
-//! A moment in which nobody commits on the server outside, by the best lock that the login may take.
+//! Briefly blocks commits on the source server, with the strongest lock that the login may take.
 //!
-//! Providers of managed databases refuse the lock on everything. Then each table is locked by name; what that leaves open shows as a
-//! position that has moved ([`super::gate`]).
+//! Managed services refuse the global read lock. Each table is then locked by name, and a write that bypasses those locks shows
+//! as a changed position ([`super::gate`]).
 
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::dump::STAY_BEHIND;

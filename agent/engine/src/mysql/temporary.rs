@@ -1,7 +1,7 @@
-//! A server of one's own: a clone that becomes a base, and archived binary logs that are applied upon it.
+//! A temporary MySQL server, which prepares a base backup or applies archived binlogs to one.
 //!
-//! The logs lie there as relay logs, as if a primary had sent them: the server's own applier takes them in parallel, leaves out by their
-//! GTIDs what the base has already, and writes them to its binary log with the GTIDs that they had.
+//! The binlogs are installed as relay logs. The server's applier runs them in parallel, skips the GTIDs that the base backup
+//! already has, and logs the rest with their original GTIDs.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Whom `read_only` does not keep from writing, on a server whose provider offers no `super_read_only`.
+//! Accounts that bypass `read_only`, on a server whose provider offers no `super_read_only`.
 
 use std::collections::BTreeSet;
 

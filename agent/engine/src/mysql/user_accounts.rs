@@ -1,4 +1,4 @@
-//! Other passwords for people's accounts. MySQL itself keeps the old one beside the new one; until when, stands in the account's attribute.
+//! Password rotation for user accounts. MySQL retains the old password, and an account attribute stores its expiry time.
 
 use std::time::Duration;
 

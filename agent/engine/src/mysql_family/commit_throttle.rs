@@ -1,7 +1,7 @@
-//! Commits that wait, so that replicas keep up. Both servers can do that to make groups of commits larger, which replicas apply the faster.
+//! Flow control: delays commits so that replicas keep up. It uses the group commit delay, and larger groups also apply faster.
 //!
-//! Two variables say so: for how long, and how many commits end the wait. Regent's number of them is its mark: by that an agent knows a
-//! delay that the one before it has left, and a server without it is never changed but to brake.
+//! Two variables set the delay and the commit count that ends it. Regent's count doubles as a marker, by which an agent
+//! recognizes a delay that its predecessor left. A server without the marker is changed only to throttle it.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
-//! Places for replicas on a primary whose clients have taken them all.
+//! Connection slots for replicas on a primary whose clients have used them all.
 //!
-//! Replicas of the MySQL family come by the clients' port and count among its `max_connections`. Where the applications' pools are larger
-//! than that, a replica that has lost its stream never gets in again, and commits wait for it. So the limit is raised while one stands
-//! outside and the server turns somebody away: step by step, for clients that stood outside take the new places, too. It is put back when
-//! all are in; whoever has a connection keeps it.
+//! Replicas connect to the client port and count towards `max_connections`. If application pools exceed it, a disconnected
+//! replica never gets back in, and commits wait for it. So the limit is raised while a replica is missing and the server rejects
+//! connections. It rises in steps, because waiting clients take new slots too. It is restored once all replicas are connected,
+//! and existing connections stay.
 
 use regent_core::EngineKind;
 use tokio::sync::Mutex;

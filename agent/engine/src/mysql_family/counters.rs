@@ -1,4 +1,4 @@
-//! What a server of the MySQL family counts, for monitoring.
+//! MySQL and MariaDB status counters, for monitoring.
 
 use regent_core::counts::Counts;
 

@@ -1,7 +1,7 @@
-//! A write that is late on a server of the MySQL family: is the server sick, or has somebody locked it?
+//! Determines whether a slow write probe means an unhealthy server or a locked one.
 //!
-//! A backup tool, or a person with `FLUSH TABLES WITH READ LOCK`, stops all writes for as long as they like. Such a server is well:
-//! a failover would end the backup and help nobody.
+//! A backup tool or `FLUSH TABLES WITH READ LOCK` can block all writes indefinitely. Such a server is healthy, and a failover
+//! would only abort the backup.
 
 use std::time::Duration;
 

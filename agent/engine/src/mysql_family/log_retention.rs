@@ -1,8 +1,8 @@
-//! Binary logs that are in no backup yet outlive the time after which MySQL and MariaDB remove them.
+//! Retains unarchived binlogs beyond their configured expiry.
 //!
 //! ```text
 //!   all is stored        binlog_expire_logs_seconds = as the settings say: the server removes old logs by itself
-//!   the store is away    … = as long as that lasts, and an hour or two more, while the logs take no more than a third of the room
+//!   archiving fails      … = as long as that lasts, and an hour or two more, while the logs take no more than a third of the space
 //! ```
 
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,5 +1,5 @@
-//! What the login on a server outside may do. A provider of managed databases keeps `SUPER` for itself: then nothing can be written past
-//! the binary log, no files are given, and only people can close the server.
+//! The login's privileges on a source server. Managed services withhold `SUPER`: then no write can bypass the binlog, no physical
+//! copy is possible, and only the operator can block writes.
 
 use std::collections::BTreeSet;
 

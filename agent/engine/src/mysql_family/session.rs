@@ -1,4 +1,4 @@
-//! SQL sessions with servers of the MySQL family: the text protocol, deadlines, and faults told apart.
+//! SQL sessions with MySQL and MariaDB: the text protocol, deadlines and error classification.
 //!
 //! ```text
 //!   engine ── Kept::lock ──► [ Lease ] ── run / rows ──► COM_QUERY ──► server

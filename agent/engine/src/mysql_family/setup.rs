@@ -1,4 +1,4 @@
-//! What each session of Regent's with a server of the MySQL family says first: all that its statements depend on.
+//! The session variables that Regent's statements depend on, set at the start of each MySQL or MariaDB session.
 //!
 //! The user's settings are the defaults of every session, ours included: with `autocommit=0` the write probe's row would stay locked for
 //! ever, `sql_select_limit=0` would give no answer, `max_statement_time` would end a replay. Whoever writes a statement that depends on

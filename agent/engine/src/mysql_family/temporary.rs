@@ -1,4 +1,4 @@
-//! What MySQL and MariaDB have in common as servers of one's own ([`crate::temporary`]).
+//! Temporary server code shared by MySQL and MariaDB ([`crate::temporary`]).
 
 use regent_core::EngineKind;
 use regent_supervisor::protocol::Start;

@@ -1,4 +1,4 @@
-//! TLS of the members' accounts on the servers of MySQL's family, and the way of their receivers.
+//! TLS for the replication accounts and replication connections of MySQL and MariaDB.
 
 use regent_core::EngineKind;
 

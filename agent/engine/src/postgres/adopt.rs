@@ -1,7 +1,6 @@
-//! Regent's roles in data that it did not make, and out of them again.
+//! Creates Regent's roles in adopted data, and removes them on rollback.
 //!
-//! The superuser of the old database comes in without a password, by a socket that nobody else reaches. Nothing of people's runs
-//! meanwhile: no worker of an extension, no vacuum.
+//! The existing superuser connects without a password through a private socket. No extension worker or vacuum runs meanwhile.
 
 use std::path::Path;
 use std::time::Duration;

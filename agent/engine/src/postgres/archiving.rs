@@ -1,9 +1,9 @@
-//! The archive of the WAL, as far as a restore depends on us.
+//! Keeps the WAL archive restorable across failovers.
 //!
-//! A restore looks for the newest timeline number by number, and ends, without an error, before the first that the archive lacks; nor
-//! does it pass a segment that is missing. But a server archives only what it wrote itself: what one had not archived when it died,
-//! nobody would. And an archive that overwrites nothing refuses what it has: the place-holder of a number of which it has a history,
-//! or the rest of a segment at which two primaries began. The archiver then tries that file for ever, and no WAL after it.
+//! A restore probes timelines in order and silently stops before the first that the archive lacks. It cannot pass a missing
+//! segment either. But a server archives only its own WAL, so a dead primary's backlog would never be archived. Also, an archive
+//! that never overwrites rejects duplicates: a placeholder for a timeline whose history it has, or the rest of a segment in which
+//! two primaries began. The archiver then retries that file forever and archives no later WAL.
 //!
 //! ```text
 //!   primary of timeline 9; the archive is known to have everything up to 6 and segment A2:
@@ -12,7 +12,7 @@
 //!                                                    └─ no  ─► the archive is away, and nothing can be concluded
 //! ```
 //!
-//! What is known stands among the settings of our role: so every successor has it, as far as it has the WAL.
+//! The confirmed progress is stored in the settings of Regent's role, so it replicates to every successor.
 
 use std::time::Duration;
 

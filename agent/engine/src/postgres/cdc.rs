@@ -1,14 +1,14 @@
-//! Slots by which people read changes, and which survive a change of primary (PostgreSQL 17 and later).
+//! Logical replication slots for CDC that survive a change of primary (PostgreSQL 17 and later).
 //!
 //! ```text
-//!   primary   people's slots, made with `failover` ◄── a reader gets a change once as many members have it as a commit waits for
+//!   primary   the user's slots, made with `failover` ◄── a consumer gets a change once as many members have it as a commit waits for
 //!             one slot for the stream of each member: regent_m2, regent_m3      (`synchronized_standby_slots`)
-//!   replica   its server copies people's slots (`sync_replication_slots`): promoted, it has them
+//!   replica   its server copies the user's slots (`sync_replication_slots`): promoted, it has them
 //! ```
 //!
-//! The setting that servers read this from is whom to receive from ([`super::settings`]): a start has neither, and a promotion finds both
-//! slots and members there. Servers keep WAL for slots: for members no more than without them ([`super::streams`]), for readers no more than
-//! there is room.
+//! These settings are stored with the upstream ([`super::settings`]): a start has neither, and a promotion finds both the slots
+//! and the members there. A member's slot retains no more WAL than the server would without it ([`super::streams`]). A consumer's
+//! slot is limited by free disk space.
 
 use std::time::Duration;
 

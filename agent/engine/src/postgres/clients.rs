@@ -1,11 +1,11 @@
-//! People's own rules for clients are brought to the running server.
+//! Loads custom client rules into the running server.
 //!
 //! ```text
 //!   read and checked ([`crate::client_rules`]) ─► pg_hba.conf ─► does the server find errors? ── no ─► reload, behind the gate ([`hba`])
 //!                                                                    └ yes: the former text again; a server takes no file with an error
 //! ```
 //!
-//! No start has them: a server that does not understand its rules does not start, and what it understands may change with its settings.
+//! The server always starts without them, because invalid rules prevent a start, and their validity can change with its settings.
 
 use std::time::Duration;
 

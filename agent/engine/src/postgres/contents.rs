@@ -1,5 +1,6 @@
-//! PostgreSQL: a standby has the same rows at the same places, so tables are walked by place, and each row is hashed with its place and
-//! the transaction that wrote it. No key is needed, no order of a language, and a value that changes back is another row.
+//! Consistency checks for PostgreSQL. A standby has the same rows at the same physical locations, so tables are scanned by
+//! location, and each row is hashed with its location and writing transaction. This needs no key or collation, and a value that
+//! changes back counts as a different row.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

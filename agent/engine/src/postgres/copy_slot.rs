@@ -1,12 +1,12 @@
-//! The slot on the primary that keeps the WAL which a copy needs next, until the copy streams.
+//! The replication slot that retains WAL on the primary until a new clone streams.
 //!
 //! ```text
 //!   pg_basebackup makes it ──► the copy is started, replays ──► streams: dropped
 //!                     └── it keeps more than is left on the primary's volume: given up, or the primary would stand still
 //! ```
 //!
-//! A large database under load writes more during its copy than any fixed limit allows, and the next copy would fare no better. So
-//! the limit is the room.
+//! A large, busy database writes more during a clone than any fixed limit allows, and a retry would do no better. So the limit is
+//! the free disk space.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tools that read another server's data: how far they are, and when they are given up. Never while they come further.
+//! Monitors the tools that copy another server's data, and aborts them only if they make no progress.
 
 use std::time::Duration;
 

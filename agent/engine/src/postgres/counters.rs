@@ -1,4 +1,4 @@
-//! What the server counts, for monitoring.
+//! PostgreSQL statistics counters, for monitoring.
 
 use regent_core::counts::Counts;
 

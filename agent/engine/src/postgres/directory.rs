@@ -1,4 +1,4 @@
-//! The data directory: made, copied, and read while its server is stopped.
+//! Creates, clones and inspects the data directory while its server is stopped.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A running PostgreSQL server that Regent did not make: see [`crate::examine`].
+//! Adoption preflight checks for PostgreSQL: see [`crate::examine`].
 
 mod facts;
 mod inherited;

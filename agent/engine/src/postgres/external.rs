@@ -1,16 +1,16 @@
-//! A PostgreSQL server outside of the cluster: see [`crate::external`].
+//! A PostgreSQL source server: see [`crate::external`].
 //!
 //! ```text
-//!   close   pg_hba.conf kept beside it ─► rules that let only Regent in ─► nobody writes unless he asks to ─► in force
+//!   close   pg_hba.conf kept beside it ─► rules that let only Regent in ─► read-only by default ─► in force
 //!           ─► everybody's session is ended ─► a record after the last commit
 //!   open    what was kept, again
 //! ```
 //!
-//! A running primary cannot be made read-only, but nobody need be let in. The rules for who may connect count after a restart too, and
-//! are in no log: members never hear of them. Who is just logging in goes by the former rules, and is seen by nobody yet: he reads
-//! `default_transaction_read_only` before his first statement.
+//! A running primary cannot be made read-only, but it can reject clients. `pg_hba.conf` survives a restart and is not replicated
+//! to members. A login in progress still uses the previous rules and is not visible yet, but it reads
+//! `default_transaction_read_only` before its first statement.
 //!
-//! The rules begin with a mark, which is the first that is written and the last that is taken away.
+//! The rules begin with a marker, which is written first and removed last.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! Who may connect: Regent's own rules, then people's, or the usual one.
+//! Generates `pg_hba.conf`: Regent's own rules, then the custom rules or the default rule.
 //!
-//! The server is opened and closed by a word in a file, which costs a failover next to nothing: the usual rule names its databases by it,
-//! and people's own stand behind a line that rejects everybody while they are closed.
+//! One word in an included file admits or blocks clients, which adds almost nothing to a failover. The default rule takes its
+//! databases from that word. Custom rules follow a line that rejects all clients while they are blocked.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! What people may say to `initdb`: the rest is HA's, or is set elsewhere.
+//! The `initdb` options that users may pass. Regent manages the others, or they are set elsewhere.
 
 /// Options that describe the texts of the database. Each has a value, except [`CHECKSUMS`], which are always on.
 const GOOD: &[&str] = &[

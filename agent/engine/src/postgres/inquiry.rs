@@ -1,4 +1,4 @@
-//! Why a receiver does not stream: asked of the primary, because the replica's server tells its log only.
+//! Diagnoses a receiver that is not streaming by querying the primary, because the replica reports the cause only in its log.
 //!
 //! The member's replication account may read, in the database `postgres` of the primary, the timeline, its history and the
 //! names of the WAL segments (it could copy all of that anyway). A replica cannot follow when its last whole record is not

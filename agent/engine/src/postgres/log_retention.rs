@@ -1,9 +1,9 @@
-//! The slot that keeps the WAL which is in no backup yet: on the primary, and on whoever may take over from it.
+//! The replication slot that retains unarchived WAL on the primary and on every failover candidate.
 //!
 //! ```text
 //!   in the store up to here ──┐            ┌── written
 //!   recycled by the server    │ kept ······│
-//!                             └ the slot: moved on by the agent; dropped where all this would take too much room
+//!                             └ the slot: moved on by the agent; dropped where all this would take too much disk space
 //! ```
 
 use regent_core::Position;

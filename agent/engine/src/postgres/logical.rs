@@ -1,8 +1,8 @@
-//! A server outside that is followed by logical replication: one of an older major version, or one that lets no replica in. The stages are
-//! those of [`regent_core::logical`].
+//! Online migration by logical replication, from a source that has an older major version or allows no physical replica. The
+//! stages are those of [`regent_core::logical`].
 //!
 //! ```text
-//!   there, in each database    a publication of people's tables, two slots, a table of numbered marks
+//!   there, in each database    a publication of the user's tables, two slots, a table of numbered marks
 //!   here, in each database     its definitions by pg_dump, triggers that refuse clients' writes, a subscription
 //!   here, once                 the role regent_move_in, whose comment is the note; a password file, which each start removes
 //! ```

@@ -1,4 +1,4 @@
-//! `pg_upgrade`, on a copy of the data that nobody needs afterwards: so it may link their files instead of copying them once more.
+//! Runs `pg_upgrade` on a disposable copy of the data, so it can link files instead of copying them again.
 
 use std::path::Path;
 use std::time::Duration;

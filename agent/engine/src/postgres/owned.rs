@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   command line              what stands here: nothing that is written anywhere else beats it
-//!   regent*.conf, auto.conf   whom to receive from, what commits wait for: changed while the server runs, read after the user's
+//!   regent*.conf, auto.conf   the upstream, the sync rule: changed while the server runs, read after the user's
 //!   postgresql.conf           the user's: whatever is not Regent's own counts
 //! ```
 //!

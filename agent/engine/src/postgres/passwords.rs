@@ -1,5 +1,5 @@
-//! Other passwords for Regent's roles. A role has one: a stream that breaks before its receiver has heard of the change is connected
-//! again a moment later.
+//! Password rotation for Regent's roles. A role has one password, so a replica that disconnects before it learns the new one
+//! reconnects a moment later.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A server that has replayed all it holds, and still lets nobody in.
+//! Handles a standby that has replayed all its WAL but still accepts no connections.
 //!
 //! The WAL tells a standby from time to time which transactions run. Of one with more than 64 subtransactions it does not name
 //! all; a standby that begins with such a record cannot tell who sees what, and waits for a later one, which only a primary writes:
@@ -8,8 +8,8 @@
 //!   nobody serves         ──► the server that wrote last ends its recovery alone: its transactions ended with it
 //! ```
 //!
-//! An honest recovery may take hours and is not disturbed: both begin only when the server says, again and again, that it waits for
-//! more WAL. And who receives before all local WAL is replayed could not be compared with its primary any more.
+//! A normal recovery may take hours and is left alone: both remedies start only when the server repeatedly reports that it waits
+//! for more WAL. Also, a standby that streams before all local WAL is replayed could no longer be compared with its primary.
 
 use std::time::Duration;
 

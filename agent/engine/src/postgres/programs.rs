@@ -1,5 +1,5 @@
-//! Before a start: which version the server's programs have (its settings depend on that, and too old a one is refused before it touches
-//! anything), and whose data they are.
+//! Checks before a start: the version of the binaries, and the origin of the data. Settings depend on the version, and one that
+//! is too old is refused before it changes anything.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Becoming writable, letting clients in, and getting ready to stop.
+//! Promotion, client admission and preparation for shutdown.
 //!
 //! ```text
 //!   rule in the settings ─► pg_promote(false), again every 30 ms, until recovery is over ─► a marker is seen to wait

@@ -1,6 +1,6 @@
-//! Receiving from a primary, and no longer receiving.
+//! Starts and stops streaming replication.
 //!
-//! `primary_conninfo` stands in a file of its own ([`settings`]), which is written anew and loaded. The startup process alone
+//! `primary_conninfo` stands in a file of its own ([`settings`]), which is rewritten and loaded. The startup process alone
 //! starts receivers, with the connection string that it last read; so "no receiver to be seen" proves nothing until it is
 //! known to have read the new one:
 //!

@@ -1,7 +1,7 @@
-//! Has the running server read its settings anew.
+//! Reloads the server's configuration.
 //!
-//! One misspelt name in a file of the user's, and a server takes nothing at all at a reload: neither whom to receive from, nor what
-//! commits wait for. What was read of that file counts on then, until the next start.
+//! One misspelt name in a user's file makes the server ignore the whole reload, including the upstream and the sync rule. In that
+//! case the values last read from that file stay in force until the next start.
 
 use std::path::Path;
 

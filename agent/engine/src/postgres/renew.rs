@@ -1,4 +1,4 @@
-//! Passwords for data whose own are lost. A standby cannot change any: the first promotion does, and replicas hear of it by their streams.
+//! Resets lost passwords. A standby cannot change them, so the first promotion does, and the change replicates.
 
 use regent_supervisor::protocol::Start;
 

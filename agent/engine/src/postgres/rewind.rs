@@ -1,12 +1,12 @@
-//! A former primary returns by what differs only: `pg_rewind`.
+//! Rejoins a former primary with `pg_rewind`, which copies only the differences.
 //!
 //! ```text
 //!   the primary lets us in ─► DoubtData ─► pg_rewind ─► start, receiving ─► consistent ─► stop ─► EndData
 //! ```
 //!
-//! What is rewound is consistent only once it has received what the primary wrote meanwhile, and no other start receives before it
-//! is ordered to: so the first start is made here. Its receiver never acknowledges. Wherever this ends early, the data directory
-//! counts as empty and is copied whole.
+//! Rewound data are consistent only after receiving the WAL that the primary wrote meanwhile. A normal start does not stream
+//! until told to, so the first start happens here. Its receiver never acknowledges commits. After an interruption the data
+//! directory counts as empty and is recloned.
 
 use std::time::Duration;
 

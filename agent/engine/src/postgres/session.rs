@@ -1,4 +1,4 @@
-//! SQL sessions with the local PostgreSQL server: the simple protocol, deadlines, and faults told apart.
+//! SQL sessions with the local PostgreSQL server: the simple protocol, deadlines and error classification.
 //!
 //! ```text
 //!   engine ── Kept::lock ──► [ Lease ] ── rows / row / run ──► simple query ──► server

@@ -1,15 +1,15 @@
-//! How the server is started: the settings that HA owns, and the files that close it.
+//! Server startup: the settings that Regent manages, and the files that block clients.
 //!
 //! ```text
 //!   pg_hba.conf             HA-owned: regent from this machine, replicas, and for clients the line
 //!                             host @regent_clients all all md5 (which takes both kinds of password)
-//!                           or people's own rules ([`super::hba`]), behind the line
+//!                           or custom rules ([`super::hba`]), behind the line
 //!                             host @regent_shut all all reject
 //!   regent_clients          one word: "regent-closed" (no such database) or "all"; reset at every start
 //!   regent_shut             the other way round: "all" or "regent-open"
 //!   regent.conf             the settings file: regent_tls.conf ([`super::tls`]), postgresql.conf, then regent_receiver.conf
-//!   regent_receiver.conf    whom to receive from; emptied at every start: detached
-//!   postgresql.auto.conf    what commits wait for; emptied at every start: for nobody
+//!   regent_receiver.conf    the upstream; emptied at every start: detached
+//!   postgresql.auto.conf    the sync rule; emptied at every start: asynchronous
 //!   regent.pgpass           the replication password, so that it is in no setting, statement or log
 //!   standby.signal          every start is a start as a standby; only a promotion makes a primary
 //! ```
@@ -17,7 +17,7 @@
 //! The agent has no access to these files while the server runs. The word and the upstream are changed by `COPY … TO`, which
 //! works on a standby too, and a reload. That write is neither durable nor atomic, and need not be: a start closes and detaches
 //! again, a torn file is a syntax error, upon which the server keeps the settings it has, and an empty one receives from nobody.
-//! `ALTER SYSTEM` flushes four times, in the middle of a failover; it is for what commits wait for, where a torn file could
+//! `ALTER SYSTEM` flushes four times, in the middle of a failover; it is for the sync rule, where a torn file could
 //! release them.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! One look at the server, for reports.
+//! Reads the server's status for the agent's reports.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! Slots of members' streams. Readers of changes wait by them ([`super::cdc`]), and whoever copies people's slots needs one.
+//! The members' replication slots. CDC consumers wait on them ([`super::cdc`]), and a replica needs one to synchronize CDC slots.
 //!
 //! ```text
 //!   a member is away   its slot keeps what a primary keeps anyway, then nothing
-//!   it is too slow     as much as there is room left; then it is let go, and copied anew, as it would be without a slot
+//!   it is too slow     as much as there is disk space left; then it is let go, and recloned, as it would be without a slot
 //!   switched off       a slot ends when its member receives without
 //! ```
 

@@ -1,4 +1,4 @@
-//! What commits wait for, and the proof that they do.
+//! Sets the synchronous replication rule, and proves that commits wait for it.
 //!
 //! `SHOW` and `sync_state` tell what the asking backend believes. A commit waits only if the *checkpointer* has published
 //! that names are set, and it is released by *walsenders*, each by the rule that it last read. So:

@@ -1,5 +1,5 @@
-//! Tablespaces outside of the data directory: at the same place on each machine, for the WAL names it. A copy's come beside the old ones,
-//! and take their place when the copy takes that of the data directory ([`regent_supervisor::homes`]).
+//! Tablespaces outside the data directory. They have the same path on each machine, because the WAL names it. A clone's are
+//! staged next to the old ones, and swapped in together with the data directory ([`regent_supervisor::homes`]).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

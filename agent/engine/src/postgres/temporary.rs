@@ -1,7 +1,7 @@
-//! A server of one's own: read to its last page, tried, and taken along an archived WAL.
+//! A temporary PostgreSQL server, which verifies a base backup or replays archived WAL on one.
 //!
-//! The WAL lies in `pg_wal`, and ends where it is wanted. The server replays it as a standby without a primary: where there is no more it
-//! waits, and whoever asks sees how far it came.
+//! The WAL is placed in `pg_wal`, cut at the recovery target. The server replays it as a standby without a primary and then
+//! waits, so the caller can query how far it got.
 
 use std::time::Duration;
 

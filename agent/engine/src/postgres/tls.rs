@@ -1,12 +1,12 @@
 //! TLS between the servers of members.
 //!
 //! ```text
-//!   regent_tls.conf    read before people's settings; holds the member's certificate where those say nothing of TLS, else nothing
+//!   regent_tls.conf    read before the user's settings; holds the member's certificate where those say nothing of TLS, else nothing
 //!   pg_hba.conf        members come by TLS only, once all agents verify
 //! ```
 //!
-//! A primary proves twice whose it is: by its certificate, which its member tells, and by its knowledge of the password's verifier, bound
-//! to that certificate. The second holds with whatever certificate people have given it.
+//! A primary proves its identity twice: by the certificate that its agent publishes, and by knowing the password's verifier,
+//! bound to that certificate. The second proof also works with any user-supplied certificate.
 
 use std::path::Path;
 

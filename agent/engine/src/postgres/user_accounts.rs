@@ -1,7 +1,7 @@
-//! Other passwords for people's roles. A role has one password, so two take turns: `app` and `app_2`, which acts as `app` from its first
-//! statement on. All that either makes belongs to `app`, and what `app` may do the other may, too.
+//! Password rotation for user roles. A role has one password, so two roles alternate: `app` and `app_2`, which acts as `app` from
+//! its first statement. Both have the privileges of `app`, which owns all that either creates.
 //!
-//! The server itself knows until when the old one is good (`VALID UNTIL`).
+//! The server itself expires the old password (`VALID UNTIL`).
 
 use std::num::NonZeroU32;
 use std::time::Duration;

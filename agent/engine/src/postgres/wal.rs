@@ -1,4 +1,4 @@
-//! Where a server is in the WAL: timeline, LSN, and how the timeline came about.
+//! A server's WAL position: timeline, LSN and timeline history.
 //!
 //! ```text
 //!   timeline 1 ────────────┬─ ─ ─ ─   abandoned
@@ -7,7 +7,7 @@
 //!
 //! **Record ends.** A receiver may hold the first half of a record, and a primary may have flushed one. A promotion ends
 //! history at the last *whole* record, so a floor in the middle of one would be on no later server's history: nobody could
-//! ever be appointed again. Whatever is promised ([`held`], the floor) is therefore a record's end: on a standby the
+//! ever be promoted again. Whatever is promised ([`held`], the floor) is therefore a record's end: on a standby the
 //! replayed LSN after everything local was replayed. Every acknowledged commit lies before it, being whole.
 //!
 //! **Timelines.** `pg_control_checkpoint()` lags, and the newest history file may be that of a timeline which we never

@@ -1,5 +1,5 @@
-//! A member's own little CA, for the certificate of its database server alone. Its key never leaves the member; others are told the
-//! certificate, and believe it at this member's address only. [`super::DatabaseCa`] cross-signs it for clients.
+//! A member's own CA, which signs only its database server's certificate. Its key never leaves the member. Others receive the
+//! certificate and trust it at this member's address only. [`super::DatabaseCa`] cross-signs it for clients.
 
 use std::fs::{self};
 use std::io::{self};

@@ -1,5 +1,5 @@
-//! The way of the agent's own sessions to another member's server. The client library believes every public CA besides the one that it
-//! is given, so it is not asked to verify anybody: whoever shows no certificate of that server's hears nothing.
+//! A verifying TLS tunnel for the agent's sessions to another member's server. The client library trusts every public CA besides
+//! the given one, so it cannot do the verification. A peer without that server's certificate is sent nothing.
 //!
 //! ```text
 //!   client ── 127.0.0.1:<port> ──► [ Way ] ── verified TLS ──► server       PostgreSQL: plain as far as here

@@ -1,5 +1,6 @@
-//! The way of a receiver that goes through its agent, which verifies the primary in its place: MariaDB's insist on the address in the
-//! certificate, and have only its number while no name server answers; and a certificate that comes without its CA no server can verify.
+//! A replication tunnel in which the agent verifies the primary for the replica. MariaDB requires the address to be in the
+//! certificate, and has only the IP address while DNS is down. Also, no server can verify a certificate that comes without its
+//! CA.
 //!
 //! ```text
 //!   receiver ── verifies the agent by the member's own CA ──► 127.0.0.1 [ Carrier ] ── verifies the primary by what its agent tells ──►

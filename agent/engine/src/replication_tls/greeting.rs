@@ -1,4 +1,4 @@
-//! The words before TLS, in which a client asks a server for it.
+//! The protocol messages with which a client requests TLS.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! The certificates that a server shows, whoever gave them to it: what others are told follows from them.
+//! The certificate chain that a server presents, whatever its origin. The published trust anchors derive from it.
 
 use std::io;
 use std::time::Duration;

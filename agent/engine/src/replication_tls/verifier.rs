@@ -1,4 +1,4 @@
-//! Whom a TLS client of ours believes.
+//! Certificate verification for Regent's TLS clients.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The way to a PostgreSQL of which nothing is known that would verify it. It proves by SCRAM that it knows the password's verifier: the
-//! client library alone would tell the password to whoever asks for it.
+//! Enforces SCRAM on connections to a PostgreSQL server without a known trust anchor, so that it proves it knows the password's
+//! verifier. The client library alone would send the password to any server that asks.
 
 use std::io;
 

@@ -1,4 +1,5 @@
-//! MariaDB: a transaction is in the binlog, and so in every position, before anybody sees it; the server tells up to where it is seen.
+//! Consistency checks for MariaDB. A transaction is in the binlog, and so in every position, before it is visible. The server
+//! reports the position up to which transactions are visible.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! MySQL: positions are sets of GTIDs, and a transaction is in the server's own set only when everybody sees it.
+//! Consistency checks for MySQL. Positions are GTID sets, and a transaction enters the server's set only when it is visible to
+//! all.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Errors of the servers, told apart.
+//! Classifies server errors.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Where a server is, and the way there: by TLS, verified or not, or without.
+//! A server's address and connection mode: verified TLS, unverified TLS or plaintext.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Text as part of a statement.
+//! Quoting of text in SQL statements.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the archive has for certain, and what it may lack.
+//! Tracks which files are confirmed as archived, and which may be missing.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What is to be done for the archive: decided here, carried out elsewhere.
+//! Decides the next archive maintenance action. The caller executes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Files by which the archiver is told what to archive.
+//! The files that tell the archiver what to archive.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What a running PostgreSQL server is asked, and what it answered.
+//! The preflight queries for PostgreSQL, and their results.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! People's settings, in the form in which they count under Regent: `postgresql.conf` in the data directory, which goes to all members
-//! with it. What only the command line can say becomes a server setting.
+//! Converts an adopted server's parameters to a `postgresql.conf` in the data directory, which is cloned to all members.
+//! Parameters that must be on the command line become server settings.
 
 use std::collections::BTreeMap;
 

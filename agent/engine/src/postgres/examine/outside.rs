@@ -1,4 +1,4 @@
-//! A PostgreSQL server outside that members are to receive from: what keeps them from it, and what does not come along.
+//! Preflight checks of a PostgreSQL source server: replication blockers, and objects that are not migrated.
 
 use std::time::Duration;
 

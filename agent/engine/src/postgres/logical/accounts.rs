@@ -1,5 +1,5 @@
-//! Roles, and what is said of databases as a whole: neither a dump of one database nor its log has them. Both servers are asked the same, and
-//! answer in statements; what only the old one says is done here, what only this one says is undone.
+//! Copies roles and database-level properties, which neither a database's dump nor logical replication includes. Both servers
+//! describe theirs as statements. Those only on the source are applied, and those only on the cluster are undone.
 
 use std::collections::BTreeSet;
 

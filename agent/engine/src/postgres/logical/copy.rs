@@ -1,7 +1,7 @@
-//! The beginning of a database's copy. Whatever an attempt leaves, the next one clears away first.
+//! Starts the copy of a database. Each attempt first cleans up after the previous one.
 //!
 //! ```text
-//!   there: publication, print ─► here: an empty database, roles ─► pg_dump ─► definitions and guards, in one transaction
+//!   there: publication, fingerprint ─► here: an empty database, roles ─► pg_dump ─► definitions and guards, in one transaction
 //!          ─► there: slots ─► here: subscription, which copies the rows
 //! ```
 

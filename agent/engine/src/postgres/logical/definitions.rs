@@ -1,4 +1,4 @@
-//! What is people's in a database, and a print of how it is defined: one number, quick enough for the moment in which nobody writes.
+//! The user objects of a database and their schema fingerprint: one number, fast enough to compute while writes are blocked.
 
 use super::super::session::literal;
 

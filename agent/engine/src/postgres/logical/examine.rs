@@ -1,4 +1,4 @@
-//! What both servers are asked before anything is done, and again and again while the one follows the other.
+//! Queries both servers before the migration, and periodically during it.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What a subscription does not do by itself: tell whether it has everything, go on after an error, bring sequences, fill views.
+//! Supplements a subscription: checks that it has caught up, resumes it after an error, copies sequences and refreshes views.
 
 use std::time::Duration;
 

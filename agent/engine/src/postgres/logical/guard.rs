@@ -1,5 +1,5 @@
-//! What keeps the cluster's clients from writing while the old server takes their writes. A subscription fires none of these triggers. They go
-//! by the note, so all give way in one instant, and are removed at leisure.
+//! Triggers that reject client writes on the cluster until the cutover. A subscription does not fire them. They read the
+//! migration state, so all stop rejecting at once and can be removed later.
 
 use regent_core::logical::Stage;
 

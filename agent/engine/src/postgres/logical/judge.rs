@@ -1,4 +1,4 @@
-//! What keeps a server from being followed by logical replication, and what that does not bring along. Pure.
+//! Finds blockers of a logical migration, and objects that it does not migrate. Pure.
 
 use super::super::session::{Row, literal};
 use super::{HOME, traits};

@@ -1,4 +1,5 @@
-//! The note lies in the comment of a role: all databases see that, and it changes in one transaction with what sessions begin with.
+//! The migration state (the note), stored as a role's comment. All databases see it, and it changes in one transaction with the
+//! session defaults.
 
 use regent_core::logical::{Note, Stage};
 

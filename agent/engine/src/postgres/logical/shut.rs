@@ -1,8 +1,8 @@
-//! Closing the old server's databases, and opening them. Their owner can do it, and it binds superusers, too, also after a restart. Sessions
-//! that are there go on: the subscriptions' streams, and those by which the last things are asked.
+//! Blocks and unblocks connections to the source's databases. Their owner may do that, it applies to superusers too, and it
+//! survives a restart. Existing sessions continue: the subscriptions' streams, and those for the final queries.
 //!
-//! Whoever does either has its session first, then the word of the note, and then ends all other agents' sessions: so an agent that was
-//! replaced without knowing it has no session, or no word.
+//! An agent first opens its session, then confirms the migration state, then ends all other agents' sessions. So an agent that
+//! was replaced without knowing it lacks either the session or the confirmation.
 
 use regent_core::logical::{Note, Stage};
 

@@ -1,14 +1,14 @@
-//! The two slots that the old server has for each database.
+//! The two replication slots per database on the source server.
 //!
-//! A subscription applies one transaction after the other: if each waited for a replica, it would never catch up with a busy server. So it
-//! waits for none, and confirms what a failover may lose; the old server would pass over that without a word. Hence:
+//! A subscription applies transactions serially. If each waited for a replica, it would never catch up with a busy source. So it
+//! commits asynchronously and confirms changes that a failover may lose, which the source would then silently skip. Hence:
 //!
 //! ```text
-//!   NAME_<oid>        read by the subscription; made anew, as a copy of the other, for each run of the own server
+//!   NAME_<oid>        read by the subscription; recreated, as a copy of the other, for each run of the own server
 //!   NAME_<oid>_kept   read by nobody; moved on to where the subscription was before a commit that replicas have acknowledged
 //! ```
 //!
-//! Until the first is made anew the own server cannot log in there: each start removes its password file.
+//! The local server cannot log in to the source until the first slot is recreated, because each start removes its password file.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The cluster takes the writes.
+//! The cutover of a logical migration.
 //!
 //! ```text
 //!   a mark arrives in time ─► Closing ─► closed ─► the same databases and definitions, nothing prepared ─► the last mark arrives

@@ -1,4 +1,4 @@
-//! Removing what the move has made, of one copy that is given up or of all after the take-over.
+//! Removes the migration's objects, for one abandoned copy or for all databases after the cutover.
 
 use regent_core::logical::{Note, Stage};
 

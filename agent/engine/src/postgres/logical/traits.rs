@@ -1,4 +1,4 @@
-//! What a database may hold that logical replication does not bring along, or not as it is.
+//! Database objects that logical replication omits or alters.
 
 use super::super::compare::REORDERED;
 use super::super::session::Lease;

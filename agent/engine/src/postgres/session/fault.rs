@@ -1,4 +1,4 @@
-//! Errors of the server, told apart.
+//! Classifies server errors.
 
 use super::Call;
 use crate::error::{EngineError, Fault};

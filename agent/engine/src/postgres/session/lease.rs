@@ -1,4 +1,4 @@
-//! The right to use a connection: a kept one, or one of its own.
+//! Exclusive use of a connection, either persistent or opened for one call.
 
 use sqlx::postgres::PgConnection;
 use sqlx::{AssertSqlSafe, Executor as _};

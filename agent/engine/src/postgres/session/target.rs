@@ -1,4 +1,4 @@
-//! Where a server is, as whom to connect, and with which settings.
+//! Connection parameters: address, role and session settings.
 
 use std::path::PathBuf;
 
