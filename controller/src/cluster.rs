@@ -1,11 +1,11 @@
-//! Keeps the objects of each cluster: Services, slices, Secret, founding record, rights, budget; and tidies up behind pods.
+//! Reconciles each cluster's Services, slices, Secret, bootstrap record, RBAC and disruption budget, and cleans up after pods.
 //!
 //! ```text
 //!   watches, sweep ──► Queue ──► look: Blueprint ──► standing ──► objects      nothing is touched if a name is taken
 //!                                        └─────────► janitor, roles, members
 //! ```
 //!
-//! It never appoints: who is primary is what the agents wrote into the slice. Decisions are in files without I/O: `blueprint`,
+//! It never selects a primary: the agents write that into the slice. Decisions are in modules without I/O: `blueprint`,
 //! `objects`, `standing`, `janitor`, `way`, `members`, `queue`.
 
 mod advice;

@@ -1,6 +1,6 @@
-//! Databases that are asked for by one object each: the kind, what follows from it, and who sees to it.
+//! The `Database` resource and its controller.
 //!
-//! A process of its own (`regent-controller databases`) with rights of its own: without it everything that runs goes on.
+//! It is a separate process (`regent-controller databases`) with its own permissions. Running databases do not depend on it.
 
 pub mod apply;
 pub mod backup;

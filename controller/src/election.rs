@@ -1,4 +1,4 @@
-//! Which replica reconciles: a `coordination.k8s.io` Lease, renewed by compare-and-swap.
+//! Leader election with a `coordination.k8s.io` Lease, renewed by compare-and-swap.
 //!
 //! A foreign record counts as abandoned only after *this* process has seen it unchanged for its whole duration: wall clocks of
 //! different machines are never compared. Two replicas that reconcile for a moment do no harm, since every write of theirs may

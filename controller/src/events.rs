@@ -1,4 +1,4 @@
-//! Events for people, on the objects that they look at. Told in the background: an Event is never waited for.
+//! Records Kubernetes Events in the background. Callers never wait for them.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;

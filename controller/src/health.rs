@@ -1,4 +1,4 @@
-//! Whether the controller's loops turn.
+//! Liveness of the controller's loops.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Injection: what becomes of a pod that asks for the agent. A pure function of the pod, the known images and the options.
+//! Injects the agent into a pod. A pure function of the pod, the known images and the options.
 //!
 //! ```text
 //!   Pod (JSON) ──► Facts::of ──► write ──► JSON patch        nothing is read twice, nothing is guessed

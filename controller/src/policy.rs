@@ -1,5 +1,5 @@
-//! Whether the API server still refuses older epochs. Without the policies nothing fails, until an agent that was frozen takes the
-//! Service back: so their absence is looked for.
+//! Checks that the admission policies still reject older epochs. Their absence otherwise goes unnoticed until a frozen agent
+//! takes the Service back.
 
 use std::sync::Arc;
 use std::time::Duration;

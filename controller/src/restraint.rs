@@ -1,4 +1,4 @@
-//! How often the same is told. Whoever reaches the webhook's port can have it refuse something, and nobody's Events are to drown in that.
+//! Rate limit for Events. Anyone who reaches the webhook's port can trigger refusals, and those must not drown out other Events.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What certificates say: the CAs in a file, whose key signed, until when.
+//! Certificate inspection: the CAs in a file, the signing key and the expiry.
 
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;

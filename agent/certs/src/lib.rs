@@ -1,16 +1,16 @@
-//! The certificates of a cluster's agents: whom they name, how they are made, and how their CA is replaced.
+//! The certificates of a cluster's agents: identities, issuance and CA rotation.
 //!
 //! ```text
 //!   CA of one cluster ──► m1.pem   URI spiffe://regent/<cluster>/1       DNS regent-m1
 //!                    ├──► m2.pem   URI spiffe://regent/<cluster>/2       DNS regent-m2
 //!                    └──► client.pem  URI spiffe://regent/<cluster>/client
 //!
-//!   a change:  old ──► old, new ──► new       what is believed
-//!                       └─ new's certificates are shown with a link, which old has signed: whoever believes only old
-//!                          believes them too, so that members may take the new files in any order
+//!   a change:  old ──► old, new ──► new       what is trusted
+//!                       └─ new's certificates are shown with a link, which old has signed: whoever trusts only old
+//!                          trusts them too, so that members may take the new files in any order
 //! ```
 //!
-//! Architecture invariant: files and text only; speaks to nobody.
+//! Architecture invariant: handles only files and text, and does no network I/O.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

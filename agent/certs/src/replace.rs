@@ -1,6 +1,7 @@
-//! Another CA in the place of one that works.
+//! CA rotation.
 //!
-//! Each step can be interrupted anywhere and done again: a file is replaced at once, and what a step left half done the next one ends.
+//! Each step can be interrupted and repeated: files are replaced atomically, and the next step finishes what the last one left
+//! incomplete.
 
 use std::fs;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Belief by the CA alone: whoever shows a certificate that it has signed, under whatever name.
+//! Verification by CA only: accepts any certificate that the CA signed, regardless of its name.
 
 use std::fmt;
 use std::sync::Arc;

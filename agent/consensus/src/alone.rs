@@ -1,12 +1,12 @@
-//! Going on alone, when the others are lost for good.
+//! Recovery from quorum loss: makes this member the only voter.
 //!
 //! ```text
 //!   … last entry │ "the only voter is this member" │ the command that says so to the cluster's state
 //!                └── agreed on by nobody: written by hand, in a term of its own, while no agent runs on this directory
 //! ```
 //!
-//! A person has said that the lost members never come back. Should one do so all the same, its Raft is not heard here
-//! ([`Identity::given_up`](crate::Identity)): it could have a majority of the old voters behind it, and would undo this log.
+//! The operator has declared the other members permanently lost. If one returns anyway, its Raft messages are rejected
+//! ([`Identity::given_up`](crate::Identity)): it could have a majority of the old voters and would overwrite this log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,5 +1,5 @@
-//! What agents of commit dd0d4de sent and stored, byte by byte: they work beside today's during an upgrade, and both read the
-//! same log.
+//! Wire and storage format tests against commit dd0d4de. Those agents run beside current ones during an upgrade, and both read
+//! the same Raft log.
 //!
 //! A type that openraft changes gets one of this crate's own, with the bytes below. A new field of a command is left out where it
 //! has its default, or is one that older agents pass over; settings and tags must not have any that they do not know.

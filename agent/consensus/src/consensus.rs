@@ -101,8 +101,8 @@ pub enum StartError {
     },
     /// The peer port.
     #[error(
-        "cannot listen on {address} for other agents: {source}: stop the process that listens there, or set `listen.peer` to a \
-         free address"
+        "cannot listen on {address} for other agents: {source}: stop the process that listens there, or choose a free \
+         address in `listen.peer`"
     )]
     Listen {
         /// Where.

@@ -1,9 +1,9 @@
-//! Who this Raft directory belongs to.
+//! The member and cluster identity of a Raft directory.
 //!
-//! An id belongs to one log for the life of the cluster: the same id on an empty directory could vote twice and form a
-//! second majority. So the identity is written at first start, into the log's file and beside it, and never changes once the
-//! member was taken in; a directory of another member or cluster, or one whose log is gone, is refused. Until it was taken in
-//! a member answers no vote and keeps no entry: an emptied directory takes part in nothing.
+//! An id belongs to one Raft log for the life of the cluster: the same id on an empty directory could vote twice and form a
+//! second majority. So the identity is written at first start, into the log file and beside it, and never changes after
+//! admission. A directory of another member or cluster, or one without its log, is refused. Until admission a member neither
+//! votes nor stores entries, so an emptied directory has no effect on the cluster.
 
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;

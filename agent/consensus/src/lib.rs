@@ -1,4 +1,4 @@
-//! Raft among the agents: what they agreed on, who leads, and how they talk to each other.
+//! Raft among the agents: replicated state, leadership and peer transport.
 //!
 //! ```text
 //!   agent ──► Consensus ── propose, read_index, call ──► peers

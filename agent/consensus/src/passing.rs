@@ -1,4 +1,4 @@
-//! The readers of Raft's messages and of its log by themselves, for whoever gives them bytes that no agent wrote.
+//! Exposes the decoders of Raft messages and log entries for tests with malformed input.
 
 use std::collections::BTreeMap;
 use std::io;

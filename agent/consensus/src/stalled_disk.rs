@@ -1,4 +1,4 @@
-//! Members whose disks stand still while they hear each other: a leader must keep its majority.
+//! Tests that a Raft leader keeps its majority while disks stall and the network works.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

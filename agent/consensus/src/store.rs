@@ -1,4 +1,4 @@
-//! What Raft keeps: votes, log and snapshots in one file, `raft.redb`, of the member's Raft directory.
+//! Raft storage: votes, log and snapshots in one file, `raft.redb`, in the member's Raft directory.
 //!
 //! ```text
 //!   Raft core ──► LogStore ──► mirror (memory: all reads)

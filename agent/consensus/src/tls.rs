@@ -1,4 +1,4 @@
-//! Certificates: who an agent is, and whom it believes.
+//! Peer TLS: the agent's identity and trusted CAs.
 //!
 //! The name that counts is the URI in a certificate (see `regent-certs`): both sides read it from the verified certificate, never from
 //! a message. The DNS name is there because rustls checks one.

@@ -1,4 +1,4 @@
-//! The public part of the cluster's CA, where the controller finds it: it may read no Secret.
+//! Publishes the cluster's CA certificate for the controller, which cannot read Secrets.
 
 use std::time::Duration;
 

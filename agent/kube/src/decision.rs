@@ -1,4 +1,4 @@
-//! What to do about an object of the API, given what it says now. No I/O: every case is a test.
+//! Decides how to update an API object from its current state. No I/O, so every case has a test.
 
 use regent_core::Epoch;
 

@@ -1,7 +1,7 @@
-//! Events for people: `kubectl describe pod` and `kubectl get events` tell what happened to the cluster.
+//! Records cluster Events for `kubectl describe pod` and `kubectl get events`.
 //!
-//! Bounded in every way: a queue of [`QUEUE`], the same words are one Event with a count, at most [`BURST`] new ones at once,
-//! and none is tried for longer than [`KEEP`].
+//! The queue holds [`QUEUE`] Events, identical messages become one Event with a count, at most [`BURST`] are created at once, and
+//! none is retried for longer than [`KEEP`].
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Who founds the cluster: the first that claims the record, once in the life of the cluster, whatever happens to volumes.
+//! Selects the bootstrap member: the first to claim the record, once per cluster, even if volumes are lost.
 
 use std::time::Duration;
 

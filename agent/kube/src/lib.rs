@@ -1,4 +1,4 @@
-//! What an agent tells Kubernetes: who is primary, what happened, who founded the cluster.
+//! The agent's writes to Kubernetes: the primary's endpoint, Events and the bootstrap record.
 //!
 //! ```text
 //!   agent's loop ── Standing (watch, newest only) ──► Publisher ── GET, PUT with resourceVersion ──► c-primary-v4, c-primary-v6

@@ -1,4 +1,4 @@
-//! Figures of what is told to Kubernetes; see `docs/reference/metrics.md`.
+//! Metrics of the writes to Kubernetes; see `docs/reference/metrics.md`.
 
 use std::time::Duration;
 

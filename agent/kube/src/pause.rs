@@ -1,4 +1,4 @@
-//! Pauses between attempts: doubling up to a limit, without jitter, for one primary a cluster is no herd.
+//! Capped exponential backoff. It needs no jitter, because each cluster has only one primary.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Leads the primary Service to this member while it is primary: one write an epoch, each a compare-and-swap.
+//! Points the primary Service to this member while it is primary, with one compare-and-swap per epoch.
 //!
 //! A task for each object, driven by [`Standing`] alone: it holds the newest value only, so a slow API server never holds up
 //! the agent, and what is published when it is back is the newest epoch.

@@ -1,5 +1,5 @@
-//! Whether the StatefulSet has a place for this pod still. A pod that is ended is made again, unless the set was scaled down: then
-//! its member has to leave the cluster before it goes.
+//! Scale-down detection. A terminated pod is recreated unless the StatefulSet was scaled down; then its member must leave the
+//! cluster first.
 
 use serde_json::Value;
 

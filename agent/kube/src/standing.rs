@@ -1,4 +1,4 @@
-//! The right of this member, as the agent's loop sees it now.
+//! This member's current right to be published as primary.
 
 use regent_core::{Clocks, Deadline, Epoch};
 

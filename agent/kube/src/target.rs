@@ -1,4 +1,4 @@
-//! The objects that lead clients to the primary: where they are, what they say, and how they look when they lead here.
+//! The objects that route clients to the primary: their paths, current content and desired content.
 
 use std::net::IpAddr;
 use std::str::FromStr;

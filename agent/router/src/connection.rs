@@ -1,4 +1,4 @@
-//! One connection: find a server, wait for one, forward, be cut.
+//! The lifecycle of a connection: select a server, wait for one, forward, close.
 //!
 //! ```text
 //!   accepted ──► target? ── yes ──► seat? ── yes ──► connect ── ok ──► forward ──► closed, or cut by a change of the route
@@ -7,8 +7,8 @@
 //!                                                          patience ends or the client goes away
 //! ```
 //!
-//! Whoever has not said who it is reaches no server (PostgreSQL's clients speak first), or sits on one of a few seats meanwhile
-//! ([`crate::stranger`]).
+//! A client that has not started to log in reaches no server (PostgreSQL, where clients speak first), or holds one of a few login
+//! slots ([`crate::stranger`]).
 
 use std::future::pending;
 use std::io;

@@ -1,4 +1,4 @@
-//! A side of a session: counts what is written to it, and tells what that says of the client.
+//! One side of a session: counts the bytes written to it and tracks the client's login progress.
 
 use std::io;
 use std::os::fd::AsFd;

@@ -1,5 +1,5 @@
-//! One thread that carries sessions, by a poll of its own. They share one timer and wait for nothing but their two sockets: a task and a
-//! runtime's books would be four fifths of their memory.
+//! A relay thread with its own poll loop. Its sessions share one timer and wait only for their two sockets: a task and the
+//! runtime's bookkeeping would be four fifths of their memory.
 
 use std::collections::BTreeSet;
 use std::io;

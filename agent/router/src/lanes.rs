@@ -1,4 +1,4 @@
-//! Threads that carry sessions. From its login on a session stays on one: nobody is woken to look for work.
+//! The pool of relay threads. After login a session stays on one thread, which avoids work-stealing wake-ups.
 //!
 //! ```text
 //!   accept ──► a task: held, connected, known ── in turn ──► lane 1: [ sessions ]      each is made for its first session

@@ -1,5 +1,5 @@
-//! How many connections the memory and the open files of this process are enough for: to refuse one is better than to be killed with all of
-//! them, or to have no file left for a promise or a probe.
+//! Derives the connection limit from the memory and file descriptor limits. Refusing a connection is better than an OOM kill, or
+//! than having no descriptor left for a lease promise or a probe.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Figures of the router, by port (`read_write`, `read_only`).
+//! Router metrics by port (`read_write`, `read_only`).
 
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 

@@ -1,7 +1,6 @@
-//! Names of servers, with what each resolved to last: the name server may be lost together with the primary, just when everybody needs
-//! the next one.
+//! DNS cache for server names. The DNS server may fail together with the primary, just when all clients need the next one.
 //!
-//! A name is looked up by one task at a time, whoever wants it: thousands of clients that come back ask once.
+//! Concurrent lookups of a name are merged, so thousands of reconnecting clients cause one query.
 
 use std::collections::BTreeMap;
 use std::future::Future;

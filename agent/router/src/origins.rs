@@ -1,7 +1,7 @@
-//! Servers that are told from where a client comes (PROXY protocol, version 1): all others see the router's address.
+//! PROXY protocol version 1. Servers without it see the router's address instead of the client's.
 //!
-//! MariaDB takes a second header after ours, because it comes from the router, too, and the last one counts. So nobody may begin with one
-//! where servers are told.
+//! MariaDB accepts a second header after ours, because it also comes from the router, and uses the last one. So clients must not
+//! start with a header when the protocol is enabled.
 
 use std::collections::BTreeSet;
 use std::io;

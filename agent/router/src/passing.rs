@@ -1,4 +1,4 @@
-//! The readers of a client's first bytes by themselves, for whoever gives them bytes that no driver sends.
+//! Exposes the parsers of a client's first bytes for tests with malformed input.
 
 use crate::origins::Beginning;
 use crate::stranger;

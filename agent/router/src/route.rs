@@ -1,4 +1,4 @@
-//! Where connections go: what the agent tells its router.
+//! The route that the agent sets for its router.
 
 use regent_core::message::Announce;
 use regent_core::{Epoch, MemberId};

@@ -1,11 +1,12 @@
-//! Clients that have not said who they are. A server keeps a thread or a process for each, and has few.
+//! Limits on clients that have not started to log in. Each takes one of the server's limited threads or processes.
 //!
 //! | | who begins | a client that says nothing |
 //! | --- | --- | --- |
 //! | PostgreSQL | the client | reaches no server |
 //! | MySQL, MariaDB | the server, by its greeting | keeps its seat for three seconds, and for longer where nobody waits for it |
 //!
-//! Only how much a client has said counts, not what. Those who send a byte now and then have not said enough for long.
+//! Only the number of bytes sent matters, not their content. A client that trickles bytes stays below the threshold for a long
+//! time.
 
 use std::future::{pending, poll_fn};
 use std::io;

@@ -1,4 +1,4 @@
-//! Who the server runs as, looked up in the server's own root directory.
+//! The server's OS user, looked up in the server's own root directory.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;

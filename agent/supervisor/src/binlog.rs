@@ -1,15 +1,16 @@
-//! MySQL and MariaDB: what a former primary wrote last and nobody acknowledged.
+//! MySQL and MariaDB: truncates unacknowledged transactions from a former primary's binlog.
 //!
-//! The commits that waited when it died are prepared in the engine and stand in its last binlog. A start commits what that has, and rolls
-//! the others back; a server that holds more than its successor must be copied anew. So the log is cut before the start.
+//! Commits that were waiting at the crash are prepared in the engine and present in the last binlog. Crash recovery commits those
+//! in the binlog and rolls back the rest, and a server that is ahead of its successor must be recloned. So the binlog is
+//! truncated before the start.
 //!
 //! ```text
 //!   binlog.000007   … 41 | 42 │ 43 | 44      the successor holds the first 42
 //!                             └ kept in unacknowledged.binlog, for people
 //! ```
 //!
-//! Only transactions that this very server has made are cut, with nothing but such behind them. All of it is for a server that does not
-//! run, and whatever is not as expected stays as it is.
+//! Only a trailing run of this server's own transactions is removed. The server must be stopped, and anything unexpected is left
+//! unchanged.
 
 mod mariadb;
 mod mysql;

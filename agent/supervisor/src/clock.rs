@@ -1,4 +1,4 @@
-//! The two clocks of a lease's holder: it obeys the one that is further.
+//! The lease holder's two clocks. The one that is further ahead applies.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Namespaces and mounts: what makes the server's world, and its end certain.
+//! Namespaces and mounts that isolate the server and guarantee that it can be killed.
 //!
 //! ```text
 //!   --root DIR    DIR/<parent of the data directory>   bound to the same path outside: paths mean the same on both sides

@@ -1,6 +1,7 @@
-//! Whether the server's threads stand in line for the processors. One that hangs has none that could run.
+//! CPU saturation check: whether the server's threads are waiting for a CPU. A hung server has no runnable threads.
 //!
-//! The supervisor stands in the same line, and the lease's renewals wait meanwhile: where there is a crowd, a few small files tell it.
+//! The supervisor competes for the same CPUs, and lease renewals wait during the check. So under saturation it reads only a few
+//! small files.
 
 use std::fs;
 use std::path::{Path, PathBuf};

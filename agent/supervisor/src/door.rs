@@ -1,14 +1,14 @@
-//! The agent's way in. Nothing that the supervisor has started gives it orders, or passes itself off as it.
+//! The agent's control socket. No process that the supervisor started can send it requests or impersonate it.
 //!
 //! ```text
-//!   plain machine   a file of the agent's, mode 0600, in a directory that only root can change
-//!   container       supervisor and server are one user, who can replace the file: so the door has a second name, in the kernel's own
-//!                   list, which nobody can take while the first process of the container lives
+//!   host        a socket file owned by the agent, mode 0600, in a directory that only root can modify
+//!   container   supervisor and server share a user, who can replace the file: so there is also an abstract socket, whose name
+//!               cannot be taken while the container's first process lives
 //! ```
 //!
-//! All containers of a pod see that name, and some may run as the same user: whoever comes by it shows a pass, which lies where only the
-//! agent's container and the server's can read it. An agent that has a user of its own there comes by a group of both, and is known by its
-//! user.
+//! All containers of a pod see the abstract socket, and some may run as the same user. So its clients must present a token that
+//! only the agent's and the server's containers can read. An agent with its own user connects through a shared group and is
+//! identified by its user.
 
 use std::ffi::OsString;
 use std::fs;

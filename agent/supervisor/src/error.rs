@@ -1,4 +1,4 @@
-//! Why the supervisor could not do something.
+//! Supervisor errors.
 
 use std::io;
 use std::path::{Path, PathBuf};

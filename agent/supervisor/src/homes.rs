@@ -1,6 +1,6 @@
-//! Files that the server keeps elsewhere, by its settings: redo and undo logs, the system tablespace on volumes of their own.
+//! Server files in external directories ("homes"): redo logs, undo logs or the system tablespace on separate volumes.
 //!
-//! A new data directory has them all in itself. They come to their places with it, and never before:
+//! A new data directory contains all of them. They move to their homes when it is swapped in, never earlier:
 //!
 //! ```text
 //!   place    1. write data.homes                       <home>/ib_…  (the old server's, untouched)
@@ -13,7 +13,7 @@
 //!            8. data.new ─► data
 //! ```
 //!
-//! A home is known by a file of ours in it: what another server keeps there is never replaced.
+//! A marker file identifies a home, so another server's files are never replaced.
 //!
 //! PostgreSQL's tablespaces are such homes, too (`spaces`): they may be larger than the data directory, so the tool that copies them
 //! writes `.regent-new` itself. What was there is kept as long as `data.old`, which is of no use without it: step 5 puts it into

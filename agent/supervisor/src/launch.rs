@@ -1,5 +1,4 @@
-//! `regent launch SPEC`: between the supervisor and the server or tool. It takes the rights away, binds the process to the
-//! supervisor's life and becomes the program.
+//! `regent launch SPEC`: drops privileges, ties the process to the supervisor's lifetime, and executes the server or tool.
 //!
 //! A process of its own instead of code between fork and exec: that code would be `unsafe`.
 

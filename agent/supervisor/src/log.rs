@@ -1,4 +1,4 @@
-//! The supervisor's words, and the server's, on standard error, by a thread of its own: a full pipe blocks nobody else.
+//! Writes supervisor and server output to standard error from a separate thread, so that a full pipe blocks nothing else.
 
 use std::io::Write;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};

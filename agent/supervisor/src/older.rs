@@ -1,8 +1,8 @@
-//! Programs of an older version of the server, which were carried into a pod beside those of its image: data that the image's own server
-//! cannot read are served by them, until they have been upgraded.
+//! Binaries of an older server version that were copied into the pod. They run data that the image's server cannot read, until it
+//! is upgraded.
 //!
 //! ```text
-//!   /regent-older/version   17: whoever says so in his PG_VERSION is served by
+//!   /regent-older/version   17: compared with the data's PG_VERSION
 //!   /regent-older/bin       postgres, pg_rewind …
 //! ```
 

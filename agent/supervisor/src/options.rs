@@ -1,4 +1,4 @@
-//! What the supervisor is told on its command line.
+//! The supervisor's command-line options.
 
 use std::path::{Component, Path, PathBuf};
 

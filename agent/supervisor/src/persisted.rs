@@ -1,8 +1,8 @@
-//! Settings that people have made with MySQL's `SET PERSIST`: `mysqld-auto.cnf` in the data directory.
+//! Parameters set with MySQL's `SET PERSIST`: `mysqld-auto.cnf` in the data directory.
 //!
-//! Read by the server itself they would win over its command line, and so over what high availability rests on. So it does not read
-//! them (`--persisted-globals-load=OFF`); what may be theirs is put on the command line instead, where it wins over all other settings
-//! of the user's, as it does elsewhere. The file stays as it is.
+//! If the server loaded them, they would override its command line and the parameters that high availability depends on. So
+//! loading is disabled (`--persisted-globals-load=OFF`), and the permitted ones are put on the command line, where they override
+//! the user's other parameters as usual. The file is not changed.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What agent and supervisor say to each other over the unix socket: one JSON object a line.
+//! The protocol between agent and supervisor: one JSON object per line over a unix socket.
 //!
 //! The agent sends [`Request`]s, each with an id of its choice; the supervisor answers each with one [`Event::Reply`] and
 //! sends other events as they happen. One agent at a time: a new connection replaces the old one.

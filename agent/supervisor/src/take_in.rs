@@ -1,11 +1,11 @@
-//! A restored database takes the place of the one that there is, which is kept; and back.
+//! Swaps a restored data directory in, retains the previous one, and can swap it back.
 //!
 //! ```text
 //!   <data>.restored ──► <data>.life-2 ──► <data> ──► <data>.life-1
 //! ```
 //!
-//! Each directory says whose data it holds, so that a repetition after a crash between any two steps goes on, and never takes one for the
-//! other. Each step is durable before the next.
+//! Each directory records its data incarnation, so a retry after a crash between any two steps resumes without confusing them.
+//! Each step is durable before the next.
 
 use std::io::ErrorKind;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! PostgreSQL: timelines that were never made.
+//! PostgreSQL: placeholder history files for skipped timelines.
 //!
 //! A server that is promoted takes the first number that has no history file. Servers that are promoted apart would both take the
 //! same one, and nothing could tell their histories apart afterwards, PostgreSQL included. So each epoch has a number of its own,

@@ -1,4 +1,4 @@
-//! PostgreSQL: a timeline whose first segment came only in part.
+//! PostgreSQL: repairs a partly received first segment of a timeline.
 //!
 //! A standby that changes to a new timeline receives the segment with the fork again from its beginning, into a file of the new
 //! timeline's name. When the primary dies before the fork is reached, that file hides the whole one of the old timeline:

@@ -1,4 +1,4 @@
-//! What works, and will not for long: told to whoever owns the StatefulSet.
+//! Warnings about risky StatefulSet settings.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 

@@ -1,4 +1,4 @@
-//! What a StatefulSet asks for, before anything is made: the same look at the pod template as the webhook takes at its pods.
+//! The desired state of a cluster, derived from the pod template by the same analysis that the webhook applies to pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 

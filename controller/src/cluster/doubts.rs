@@ -1,5 +1,5 @@
-//! Replicas that do not receive just now. While the primary changes that is so for a moment, and to say it costs: their Service changes,
-//! kube-proxy carries out one change a second, and the primary's would come a second later.
+//! Grace period for replicas that are not streaming, which is normal for a moment when the primary changes. Updating their
+//! Service at once would delay the primary's by a second, because kube-proxy applies one change per second.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! Whether a cluster can be made where its StatefulSet wants it: asked before its pods are changed, and before anything is made.
+//! Checks that a StatefulSet's cluster can be created, before any pod is changed or any object is created.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::ResourceExt;

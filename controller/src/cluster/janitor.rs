@@ -1,4 +1,5 @@
-//! Whether the slice still names a pod that is there. Only ever empties, at the same epoch and holder: it appoints nobody.
+//! Detects a slice that points to a pod that is gone. It only empties the slice and keeps epoch and holder, so it never selects a
+//! primary.
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;

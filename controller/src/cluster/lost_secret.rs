@@ -1,4 +1,4 @@
-//! A founded cluster whose Secret was deleted. Pods that run have the last copy of it: while there is one, no other is made.
+//! Handles the deleted Secret of a bootstrapped cluster. It is not regenerated while a running pod has the last copy.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;

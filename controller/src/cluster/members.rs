@@ -1,4 +1,4 @@
-//! What the agents say about their cluster, and what follows: role labels, and who leaves when a StatefulSet gets smaller.
+//! The agents' view of the cluster, and the role labels and scale-down removals derived from it.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The objects of a cluster, as JSON: what is applied again and again, and what is made once.
+//! The JSON of a cluster's objects, both those that are reapplied and those that are created once.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Versions of Kubernetes that are broken in a way that a cluster of databases feels. `/version` may be read by everybody.
+//! Detects Kubernetes versions with bugs that affect databases. Reading `/version` needs no permission.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What is to be looked at, and when. Pure: time goes in.
+//! The reconcile queue. Pure: the time is a parameter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! One look at one StatefulSet: its objects, then the janitor's part.
+//! Reconciles one StatefulSet: first its objects, then the cleanup.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! What the cluster's Secret holds when it is made, once: CA of the peers, passwords, token.
+//! The initial content of the cluster's Secret: peer CA, passwords and API token.
 
 use std::collections::BTreeMap;
 

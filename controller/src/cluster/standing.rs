@@ -1,4 +1,4 @@
-//! Whose an object is that exists already.
+//! Determines the ownership of an existing object.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 

@@ -1,4 +1,5 @@
-//! Pods that run and are in no cluster. They are ready, so nothing else shows it, and what keeps them out is often around them.
+//! Warns about running pods that have not joined the cluster. They are ready, so nothing else shows it, and the cause is often in
+//! their environment.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;

@@ -1,4 +1,4 @@
-//! The janitor's part of a look: dead endpoints, role labels, members whose pods are gone for good.
+//! The cleanup phase of a reconcile: stale endpoints, role labels, and members whose pods are permanently gone.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,8 +1,8 @@
-//! Which agents the controller believes: those that the cluster's own CA has signed for. Only members have certificates for servers.
+//! TLS verification of agents against the cluster's CA. Only members have server certificates.
 //!
-//! The CA's public part stands in the founding record, where the controller puts it with the CA, and agents keep it. While a cluster has
-//! agents of an older version alone it may be missing: then the conversation is encrypted, and with whom is not known. Such a stranger is
-//! asked what everybody may read, and is shown no token.
+//! The controller writes the CA certificate into the bootstrap record when it creates the CA, and agents keep it current. It may
+//! be missing while a cluster has only older agents. The connection is then encrypted but unverified, so the controller requests
+//! only public data and sends no token.
 
 use std::sync::Arc;
 

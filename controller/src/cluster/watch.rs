@@ -1,6 +1,6 @@
-//! What makes the reconciler look: watches, and a sweep that needs none of them.
+//! Reconcile triggers: watches, and a periodic sweep that does not depend on them.
 //!
-//! Watches only make it faster. One that hangs delays a look by a sweep's period, and shows in the age of the last sweep.
+//! Watches only reduce latency. A hung watch delays a reconcile by one sweep period, and shows in the age of the last sweep.
 
 use std::fmt::Debug;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Which object leads clients: a slice, or the selector of the Service. After a change of `regent.dev/repoint`, and while pods of
-//! both kinds run, each may name a pod, and Kubernetes would send clients to both. The one with the newest epoch counts.
+//! Decides whether a slice or the Service's selector routes clients. After `regent.dev/repoint` changes, both may point to a pod
+//! while old and new pods run, and Kubernetes would send clients to both. The one with the newest epoch wins.
 
 use std::collections::BTreeMap;
 

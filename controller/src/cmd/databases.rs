@@ -1,4 +1,4 @@
-//! `regent-controller databases`: health, an election, and the loop that sees to databases on the replica that leads.
+//! `regent-controller databases`: health endpoints, leader election, and the `Database` reconciler on the leader.
 
 use std::sync::Arc;
 use std::time::Duration;

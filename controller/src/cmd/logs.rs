@@ -1,4 +1,4 @@
-//! Log lines on standard error: text for people or JSON for machines. What is logged is said by `RUST_LOG`.
+//! Logging to standard error as text or JSON, filtered by `RUST_LOG`.
 
 use std::io::IsTerminal;
 

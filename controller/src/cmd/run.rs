@@ -1,4 +1,4 @@
-//! Puts it together: webhook and health on every replica, the reconciler on the one that leads.
+//! `regent-controller run`: webhook and health endpoints on every replica, and the reconciler on the leader.
 
 use std::sync::Arc;
 use std::time::Duration;

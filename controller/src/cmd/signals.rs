@@ -1,4 +1,4 @@
-//! How every process of the controller is told to stop.
+//! Shutdown signals of the controller's processes.
 
 use std::io;
 

@@ -1,5 +1,5 @@
-//! Another token for a cluster's API, made where the key of the tokens is: the cluster's Secret comes in, changed it goes out. So nobody
-//! but the person who types it needs a right to that Secret.
+//! Rotates a cluster's API token. It runs where the token key is, reads the cluster's Secret and prints the updated one. So only
+//! the user who runs it needs access to that Secret.
 
 use std::io::{Read, Write};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Carries a plan out, and says what is so.
+//! Executes a plan and writes the status.
 
 mod snapshot;
 

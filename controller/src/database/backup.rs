@@ -1,5 +1,4 @@
-//! The kind `Backup`: one complete copy in the store of a `Database`, or a snapshot of its volume. People ask for one by it, and all that
-//! there are are listed by it.
+//! The `Backup` resource: a base backup or volume snapshot of a `Database`. It both requests new backups and lists existing ones.
 
 #![expect(unreachable_pub, reason = "the derived kind repeats the name of its specification where nobody reaches it")]
 #![expect(clippy::duplicated_attributes, reason = "columns have the same type")]

@@ -1,6 +1,6 @@
-//! The Secrets that applications use as they are: each part, two addresses, and the names that service bindings want.
+//! Connection Secrets for applications: each parameter, two addresses, and the keys that service bindings expect.
 //!
-//! They are also where a change of password is written down, before a server hears of it and until it is so.
+//! They also record a password change from before it is sent to the server until it completes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What counts where a `Database` says nothing, as the installation has it.
+//! Installation-wide defaults for fields that a `Database` omits.
 
 use super::kind::{Backup, Database};
 

@@ -1,4 +1,4 @@
-//! The kind `Database`: what people write, and what they are told. `kubectl explain` shows these comments.
+//! The spec and status of the `Database` resource. `kubectl explain` shows these comments.
 
 #![expect(unreachable_pub, reason = "the derived kind repeats the name of its specification where nobody reaches it")]
 

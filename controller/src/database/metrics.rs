@@ -1,4 +1,4 @@
-//! How the databases are, for Prometheus: the conditions of each, as its object has them.
+//! Exports the conditions of each `Database` to Prometheus.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

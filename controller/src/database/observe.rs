@@ -1,4 +1,4 @@
-//! Reads what is there of one database.
+//! Reads the observed state of one database.
 
 mod volumes;
 

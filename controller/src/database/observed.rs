@@ -1,4 +1,4 @@
-//! What is there of one database, as far as decisions need it.
+//! The observed state of one database, as far as planning needs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

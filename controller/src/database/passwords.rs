@@ -1,12 +1,12 @@
-//! Passwords of people's accounts: each has its Secret, and a wish for new ones is fulfilled without an interruption.
+//! Password rotation without downtime for user accounts, each of which has a Secret.
 //!
 //! ```text
 //!   annotation ─► a new password in the Secret, beside the present one ─► the server takes it, and keeps the old one for a while
 //!              ─► the Secret says the new one
 //! ```
 //!
-//! Whatever is interrupted goes on from there: what the server was told is written down before. A Secret whose next password is its own says
-//! what the server may not know: it was made anew, or a backup has taken the place of the data.
+//! A password is recorded before it is sent to the server, so an interrupted rotation resumes. If a Secret's next password equals
+//! its current one, the server may not know it: the Secret was recreated, or the data was restored.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What to do for one database, and what to say of it: wanted and seen go in, steps and status come out.
+//! Computes the steps and the status of one database from its desired and observed state.
 
 use std::cmp::Ordering;
 use std::time::Duration;

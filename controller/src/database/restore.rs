@@ -1,6 +1,6 @@
-//! A restore in place that somebody asks for by `spec.restoreTo` or an annotation of the Database: an agent does it, and tells how far it is.
+//! In-place restore, requested by `spec.restoreTo` or an annotation. An agent runs it and reports progress.
 //!
-//! The old data are kept until `done`, and `undo` brings them back. Each wish counts once.
+//! The pre-restore data is retained until `done`, and `undo` rolls back to it. Each value runs only once.
 
 pub(crate) mod from_snapshot;
 pub mod origin;

@@ -1,7 +1,7 @@
-//! How many pods a database has: not always as many as it shall have members.
+//! The pod count of a database, which can differ from the desired member count.
 //!
-//! Pods that are not wanted any more may have the only copies, and a majority of the old members decides until they have left. So they go
-//! when all who stay have the data, and as many wake as have fallen asleep.
+//! Surplus pods may have the only copies, and the old members form the quorum until they have left. So they are removed only when
+//! all remaining members have the data, and a stopped database restarts with its previous pod count.
 
 use super::kind::Database;
 use super::observed::ObservedState;

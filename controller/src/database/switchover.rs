@@ -1,5 +1,4 @@
-//! A change of primary that somebody asks for by an annotation of the Database: who may change the object may do that, and nobody needs a
-//! password of the cluster for it.
+//! Switchover requested by an annotation. It needs permission to edit the `Database`, and no cluster credentials.
 
 use jiff::{SignedDuration, Timestamp};
 

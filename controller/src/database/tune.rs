@@ -1,7 +1,7 @@
-//! Settings of the server that follow from its memory, its processors and its volume.
+//! Database parameters derived from memory, CPU and volume size.
 //!
-//! Only what the server's own defaults are too small for is said. A standby of PostgreSQL needs as many connections and workers as its
-//! primary: its agent sees to that while pods are replaced, and with less memory the old numbers stay.
+//! Only parameters whose defaults are too small are set. A PostgreSQL standby needs as many connections and workers as its
+//! primary: its agent ensures that during a rollout, and the old values stay when memory is reduced.
 
 mod buffer_pool;
 

@@ -1,11 +1,12 @@
-//! Another series of MySQL and MariaDB: its servers change the data for good at their first start, and only a backup leads back.
+//! Major upgrades of MySQL and MariaDB. The new server changes the data irreversibly at its first start, so a rollback needs a
+//! backup.
 //!
 //! ```text
 //!   version: "9.7" ─► a backup ─► the last pod alone: a replica of 9.7 ─► a person looks at it ─► regent.dev/upgrade=9.7 ─► the others
-//!                                   └─► version: "8.4": it is copied anew
+//!                                   └─► version: "8.4": it is recloned
 //! ```
 //!
-//! None of that begins while nobody serves, and a database that falls asleep before anybody has decided wakes with the old servers.
+//! An upgrade does not start without a primary. A database that is stopped before the confirmation restarts with the old version.
 
 pub(crate) mod postgres;
 

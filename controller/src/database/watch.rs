@@ -1,4 +1,4 @@
-//! Looks at each database whenever it or its StatefulSet changes, and from time to time.
+//! Reconciles each database periodically and whenever it or its StatefulSet changes.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A database that lies on the volume already: the cluster begins with it, or gives it back to the server that had it.
+//! Adopts an existing database on the volume, or returns it to its original server.
 
 use k8s_openapi::api::core::v1::PodSpec;
 use serde_json::{Value, json};

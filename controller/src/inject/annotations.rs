@@ -1,4 +1,4 @@
-//! What people say in annotations, checked before it is used.
+//! Parses and validates pod annotations.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Backups, as the annotations of a pod ask for them: where to, when, how long; and which one a new cluster begins with.
+//! Backup annotations: repository, schedule, retention, and the backup to bootstrap from.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! Containers with the programs of the database's own image, beside it: what stores its log and makes its copies, and what founds a
-//! cluster upon a backup or upon data that exist. Each has memory of its own, and alone the keys of the store.
+//! Helper containers that run the database image: WAL or binlog archiving, base backups, and bootstrap from a backup or existing
+//! data. Each has its own memory, and only they have the repository's credentials.
 //!
-//! Code that lies in the data may run there, as the database's user. So none of them has the cluster's CA or a way to the supervisor, and
-//! the one that runs on has no word with the API server, and sees of the agent's folder only what they say to each other.
+//! Code stored in the data may run there as the database's user. So none of them has the cluster's CA or access to the
+//! supervisor. The long-running one has no API server access, and sees only the exchange directory of the agent.
 //!
 //! ```text
 //!   regent-install ─► regent-restore (ends) ─► regent-home (ends) ─► regent-archive (runs on) ─► regent-agent, database

@@ -1,4 +1,4 @@
-//! Which volume holds the data, and whether it is fit to.
+//! Finds and validates the data volume.
 
 use k8s_openapi::api::core::v1::{Container, PodSpec, Volume};
 

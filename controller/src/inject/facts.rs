@@ -1,4 +1,4 @@
-//! What is decided about a pod before anything is written: cluster, engine, container, program, volume, user.
+//! Analyzes a pod before it is changed: cluster, engine, container, binary, volume and user.
 //!
 //! ```text
 //!   pod, or pod template + claims ──► Facts ──► patch of the pod        (webhook)

@@ -1,7 +1,7 @@
-//! The images that are known: how the server is started in each, where its data lies, who it runs as.
+//! Known images with their server command, data directory and user.
 //!
-//! An image's ENTRYPOINT is not in the pod, so this is the only way to start the server without a word from the user.
-//! Registry, tag and digest do not count, except that some tags mean another user.
+//! A pod does not contain its image's ENTRYPOINT, so only this table can start the server without user configuration. Registry,
+//! tag and digest are ignored, except that some tags imply another user.
 
 use regent_core::EngineKind;
 

@@ -1,4 +1,4 @@
-//! A server outside, which the cluster follows until it takes over: where it is and who may administer it, in a Secret of people's.
+//! Online migration: the user's Secret with the address and admin credentials of the source server.
 
 use serde_json::{Value, json};
 

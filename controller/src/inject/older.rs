@@ -1,5 +1,4 @@
-//! Data of an older PostgreSQL in pods of a newer one: the programs of the older image come along, and serve the data until these are
-//! upgraded.
+//! Copies the binaries of an older PostgreSQL image into the pod. They run the data until it is upgraded.
 //!
 //! ```text
 //!   regent-install ─► regent-older (the older image) ─ programs ─► volume ─► database, regent-archive

@@ -1,4 +1,4 @@
-//! What the controller's operator decides for all pods.
+//! Installation-wide injection options.
 
 use serde_json::{Value, json};
 

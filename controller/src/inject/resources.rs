@@ -1,4 +1,4 @@
-//! Resources of the containers that are added: as the operator says, but so that the pod keeps its class and its own sums stay right.
+//! Resources of the injected containers: as configured, but preserving the pod's quality-of-service class and pod-level totals.
 
 use serde_json::{Map, Value, json};
 

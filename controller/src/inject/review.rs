@@ -1,4 +1,4 @@
-//! The webhook's conversation: an `AdmissionReview` in, one out, and what to tell whom.
+//! Turns an `AdmissionReview` into a response and an outcome to report.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! People's own rules for clients, in a Secret of theirs: the agent reads them, and again when they change.
+//! The user's Secret with client authentication rules. The agent reloads them when they change.
 
 use regent_core::EngineKind;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! The first pod of a StatefulSet, as Kubernetes will make it: what would be refused is known before a running pod is ended for it.
+//! Builds the first pod of a StatefulSet as Kubernetes would, so that a refusal is known before a running pod is stopped.
 
 use serde_json::{Value, json};
 

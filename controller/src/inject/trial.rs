@@ -1,5 +1,5 @@
-//! What copies of a database's volume need: a pod that tries one out, which is as the database's own pods are, with nothing of theirs but the
-//! settings; and a container that runs before a cluster is founded upon one.
+//! Snapshot support: a verification pod that mirrors the database's pods but shares only their configuration, and a container
+//! that runs before a bootstrap from a snapshot.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Whom the agent runs as: the database's user, or one of its own, for whom the database's container cannot pass.
+//! The agent's OS user: the database's, or a separate one that the database container cannot impersonate.
 
 use k8s_openapi::api::core::v1::PodSpec;
 

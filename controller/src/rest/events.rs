@@ -1,4 +1,4 @@
-//! What happens to databases, as a stream that browsers and `curl -N` read (server-sent events).
+//! Streams database changes as server-sent events, for browsers and `curl -N`.
 
 use std::convert::Infallible;
 use std::time::Duration;

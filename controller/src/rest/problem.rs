@@ -1,4 +1,4 @@
-//! What went wrong, as RFC 9457 has it, with what to do about it.
+//! RFC 9457 error responses with a remedy.
 
 use hyper::StatusCode;
 use hyper::header::{HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};

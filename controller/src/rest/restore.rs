@@ -1,4 +1,4 @@
-//! A new database as an old one was at an instant: the same fields, unless others are said, and `from`.
+//! Point-in-time restore into a new database: the source's fields, the request's overrides, and `from`.
 
 use hyper::StatusCode;
 use jiff::Timestamp;

@@ -1,4 +1,4 @@
-//! What a request asks for. Names are checked here: only letters, digits and `-` ever get into a path.
+//! Request routing. Names are validated here: only letters, digits and `-` ever get into a path.
 
 use hyper::{Method, StatusCode};
 use percent_encoding::percent_decode_str;

@@ -1,4 +1,4 @@
-//! The API server, asked as the caller.
+//! Calls the API server with the caller's credentials.
 
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, StatusCode};

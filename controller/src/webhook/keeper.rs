@@ -1,4 +1,4 @@
-//! Keeps the certificate good. Period: 20 s, sooner after a failure; woken by nothing else, since hours are left when it acts.
+//! Renews the certificate. Runs every 20 s, sooner after a failure. It needs no other trigger, since hours are left when it acts.
 
 use std::path::PathBuf;
 use std::sync::Arc;

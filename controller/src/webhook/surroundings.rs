@@ -1,4 +1,4 @@
-//! What a StatefulSet's change would do to what runs already: its template alone does not tell.
+//! Checks a StatefulSet change against the existing pods and objects, which its template alone does not show.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;

@@ -98,7 +98,7 @@ async fn whoever_may_edit_databases_makes_them_by_http_and_nobody_else() {
     assert_eq!((status, &made["members"], &made["name"]), (201, &json!(3), &json!("shop")), "{made}");
     assert_eq!(me.ask("POST", all, &wish).await.0, 200, "sent twice, made once");
     for (body, expected, words) in [
-        (json!({ "namespace": space, "name": "shop", "engine": "mysql" }).to_string(), 409, "another"),
+        (json!({ "namespace": space, "name": "shop", "engine": "mysql" }).to_string(), 409, "a different spec"),
         (json!({ "namespace": space, "name": "b", "engine": "oracle" }).to_string(), 422, "spec.engine"),
         (json!({ "namespace": space, "name": "b", "engine": "mysql", "size": 3 }).to_string(), 400, "size"),
         (json!({ "namespace": "default", "name": "b", "engine": "mysql" }).to_string(), 403, "cannot create"),

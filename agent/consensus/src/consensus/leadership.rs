@@ -1,4 +1,4 @@
-//! Who leads, as one agent knows it.
+//! One agent's view of the Raft leadership.
 
 use openraft::{Instant as _, ServerState};
 use regent_core::MemberId;

@@ -1,4 +1,4 @@
-//! Changes of who takes part. One at a time; each is finished or refused before the next begins.
+//! Raft membership changes. Each is finished or refused before the next begins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

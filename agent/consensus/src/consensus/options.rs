@@ -1,4 +1,4 @@
-//! What a member needs to take part.
+//! A member's Raft options.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

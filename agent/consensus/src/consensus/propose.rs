@@ -1,4 +1,4 @@
-//! Proposals: here if this agent leads, else at the leader.
+//! Proposals: handled locally on the Raft leader, otherwise forwarded to it.
 
 use std::sync::Arc;
 use std::time::Duration;

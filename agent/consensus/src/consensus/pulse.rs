@@ -1,7 +1,7 @@
-//! Who looks at Raft's timers, and when.
+//! Drives Raft's timers.
 //!
-//! openraft has a ticker that looks five times in each heartbeat whether a heartbeat or an election is due. Of a member that leads, or hears
-//! its leader, it protects nobody and costs half of all its wake-ups: it runs only while an election may be due.
+//! openraft's ticker checks five times per heartbeat whether a heartbeat or an election is due. On a leader, or a follower that
+//! hears its leader, that adds no safety and causes half of all wake-ups. So it runs only while an election may be due.
 //!
 //! ```text
 //!   leader      heartbeats from here, as [`Rhythm`] says                                              ticker off

@@ -1,8 +1,8 @@
-//! When a leader sends its next heartbeat.
+//! The Raft leader's heartbeat schedule.
 //!
-//! No follower stands for election before three times the shortest time-out has passed, and each renewal of a lease is a round to all of
-//! them: a cluster in which all is well needs one heartbeat between two renewals. But a leader that a majority has not answered for the
-//! longest time-out gives up, so each heartbeat that is left out is time for which its machine must not stall.
+//! No follower starts an election before three times the minimum timeout, and each lease renewal reaches all of them. So a
+//! healthy cluster needs one heartbeat between two renewals. But a leader steps down after the maximum timeout without a
+//! majority, so each skipped heartbeat shortens the stall that it can survive.
 
 use std::time::Duration;
 

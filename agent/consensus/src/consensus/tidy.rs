@@ -1,4 +1,4 @@
-//! A log without its past.
+//! On-demand compaction of the Raft log.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Figures of Raft, for metrics and people.
+//! Raft statistics for metrics and status output.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Questions to an address of which it is not known whose it is.
+//! Requests to an address whose member id is unknown.
 
 use std::net::SocketAddr;
 use std::time::Duration;

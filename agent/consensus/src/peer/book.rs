@@ -1,4 +1,4 @@
-//! Where members are.
+//! The members' addresses.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! What each caller may cost this agent at a time: memory for the bodies of its requests, and copies of the data.
+//! Per-caller limits on request body memory and concurrent data copies.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

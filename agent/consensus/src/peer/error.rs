@@ -1,4 +1,4 @@
-//! What can become of a call.
+//! Errors of peer calls.
 
 use std::time::Duration;
 

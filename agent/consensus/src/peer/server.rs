@@ -1,13 +1,13 @@
 //! The peer port.
 //!
 //! ```text
-//!   stranger ── few places an address, 3 s ──► TLS handshake ──► member: its own places, its own memory for requests
-//!                                                          ├──► newcomer: may ask to be taken in
+//!   stranger ── few slots per address, 3 s ──► TLS handshake ──► member: its own slots, its own memory for requests
+//!                                                          ├──► joining: may request admission
 //!                                                          └──► removed: hears that it was
 //! ```
 //!
-//! A connection is believed only after a TLS handshake with a member's certificate of this cluster, and only as long as the CA that
-//! signed it is. Whoever was removed keeps its certificate, and nothing else.
+//! A connection is trusted only after a TLS handshake with a member certificate of this cluster, and only while its CA is
+//! trusted. The certificate of a removed member grants nothing.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};

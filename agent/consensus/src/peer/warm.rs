@@ -1,7 +1,7 @@
-//! Connections that are dialled in advance: what a failover says waits for no handshake.
+//! Opens connections in advance, so that failover messages do not wait for a handshake.
 //!
-//! Any member may have something to say to any other. Heartbeats and entries are the leader's alone, and so are the connections for them:
-//! each takes memory at both ends, and their number grows with the square of the members.
+//! Any member may call any other. Only the Raft leader opens connections for heartbeats and entries: each takes memory at both
+//! ends, and their number would grow with the square of the members.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

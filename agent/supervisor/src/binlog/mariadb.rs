@@ -1,5 +1,6 @@
-//! MariaDB's part of the cut. Its history is known by its log alone: rows that an engine has committed (a waiting session was killed, a
-//! failover was forced) would stay without a trace. So only rows of InnoDB go, and only when it has said that its last commit lies before.
+//! Binlog truncation for MariaDB. Only the binlog records its history, so rows that an engine has committed (after a killed
+//! session or a forced failover) would remain undetected. Therefore only InnoDB transactions are removed, and only if InnoDB
+//! reports an earlier last commit.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! MySQL's part of the cut. What its engine has committed comes back all the same, and shows as parted histories.
+//! Binlog truncation for MySQL. Transactions that the engine has committed reappear anyway, and show as a diverged history.
 
 use std::collections::BTreeMap;
 use std::path::Path;

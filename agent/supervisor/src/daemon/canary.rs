@@ -1,10 +1,10 @@
-//! A server that is dying, noticed before it is dead.
+//! Early detection of a server crash.
 //!
-//! The kernel tells the end of a process once its memory is given back and its asynchronous I/O is called off: 15 to 60 ms for a
-//! database. Its threads end within the first of these, all but the last one, which clears away. So two of them are watched; when
-//! one ends, the process itself is looked at, for a thread may also end alone.
+//! The kernel reports a process exit only after freeing its memory and cancelling its asynchronous I/O: 15 to 60 ms for a
+//! database. All threads but the last, which cleans up, exit in the first millisecond. So two threads are watched. When one
+//! exits, the process is checked, because a thread can also exit alone.
 //!
-//! This is a hint, so that agents may begin in time. Nobody concludes from it that the server has ended.
+//! This is only a hint that lets agents start early. It is never taken as proof that the server has exited.
 
 use std::fs;
 use std::os::fd::OwnedFd;

@@ -1,4 +1,4 @@
-//! What the agent asks, and what is allowed when.
+//! Handles the agent's requests and checks their preconditions.
 
 use std::time::{Duration, Instant};
 

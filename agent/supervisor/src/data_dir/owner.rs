@@ -1,4 +1,4 @@
-//! Whose data they are: never another engine's or another cluster's.
+//! Rejects a data directory of another engine or cluster.
 
 use std::path::Path;
 use std::{fs, io};

@@ -1,4 +1,4 @@
-//! What is there, how much room it takes, and where the disk is tried.
+//! Data directory inspection, disk usage and the location of the disk probe.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

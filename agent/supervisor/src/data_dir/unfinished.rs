@@ -1,4 +1,4 @@
-//! Data that count as none: a first database in the making, or what a tool changes in place.
+//! Marks a data directory as unusable while it is initialized or a tool changes it in place.
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;

@@ -5,8 +5,8 @@
 //!   data.new/pg_tblspc/16400 ─► <dir>/.regent-new  <dir>/.regent-new/PG_17_…    the copy's; the swap mends the link, and moves it up
 //! ```
 //!
-//! A standby takes part in a directory that is in use already, where another server on its machine has a tablespace there. So whoever has a
-//! tablespace copied looks whether the donor sees the new directory appear.
+//! A standby would share a directory in which another server on its machine already has a tablespace. So before a tablespace is
+//! copied, the caller checks whether the donor sees the new directory.
 
 use std::collections::BTreeMap;
 use std::fs;

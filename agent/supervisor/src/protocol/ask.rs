@@ -1,4 +1,4 @@
-//! What the supervisor can be asked to do, but for the jobs.
+//! Supervisor requests other than jobs.
 
 use serde::{Deserialize, Serialize};
 

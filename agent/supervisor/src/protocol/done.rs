@@ -1,4 +1,4 @@
-//! How a request ended, and how a server did.
+//! Request results and the server's exit status.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! How a server is started, and what is put in order before.
+//! Server start options and the repairs that precede a start.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! A record of which the part up to the end of a segment came, and no more.
+//! Repairs a WAL record that was received only up to a segment boundary.
 //!
 //! A primary flushes, and so sends, whenever a segment is full: that is where its WAL often ends when it dies. A standby that lacks the rest of a
 //! record begins with that record again, except here: it waits for the next segment, and asks its next primary for it. That one's history has

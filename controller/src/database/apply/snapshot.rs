@@ -1,4 +1,4 @@
-//! Has snapshots taken, and tried out. What goes wrong is told by the object that asks for one.
+//! Takes and verifies snapshots. Errors are reported in the status of the `Backup`.
 
 use hyper::StatusCode;
 use k8s_openapi::api::core::v1::Pod;

@@ -1,4 +1,4 @@
-//! What follows for the objects of kind `Backup` from what the store holds, and whether a database can be brought back.
+//! Syncs `Backup` objects with the backup repository, and computes the `Recoverable` condition.
 
 use jiff::{SignedDuration, Timestamp, Unit};
 use kube::ResourceExt;

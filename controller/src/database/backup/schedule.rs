@@ -1,4 +1,4 @@
-//! Snapshots that a database has taken by itself, again and again, and how many of them stay.
+//! Scheduled snapshots and their retention.
 
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;

@@ -1,10 +1,10 @@
 //! Snapshots of volumes, which the storage makes for objects of kind `Backup`.
 //!
 //! ```text
-//!   wish ─► a member marks its volume ─► VolumeSnapshot: cut, stored ─► Taken ─► a pod starts a copy, reads and writes ─► Verified, or Failed
+//!   request ─► a member marks its volume ─► VolumeSnapshot: cut, stored ─► Taken ─► a pod starts a copy, reads and writes ─► Verified, or Failed
 //! ```
 //!
-//! All that is known stands in these objects: whoever looks next goes on.
+//! All state is in these objects, so any later reconcile can resume.
 
 use std::cmp::Reverse;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Reads what there is of snapshots.
+//! Reads the observed state of snapshots.
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;

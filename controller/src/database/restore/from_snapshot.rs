@@ -1,10 +1,10 @@
-//! A new database that begins with a volume which the storage has made of a snapshot.
+//! Bootstraps a new database from a volume snapshot.
 //!
 //! ```text
 //!   [ VolumeSnapshotContent ─► VolumeSnapshot, for another namespace ] ─► claim of the first member ─► StatefulSet
 //! ```
 //!
-//! The claim comes before the pods, and says what it is: whoever makes them later finds it there.
+//! The claim is created before the pods and records its source, so a later reconcile finds it there.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;

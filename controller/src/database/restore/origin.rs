@@ -1,6 +1,6 @@
-//! What a new database begins with: a folder of a store, which is found by the name of another database or of a backup.
+//! Resolves the source of a new database, another database or a backup, to a folder in a backup repository.
 //!
-//! It is looked for once. What was found stands in the pod template then, and the other database may go.
+//! It is resolved once and stored in the pod template. The source database can then be deleted.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;

@@ -1,4 +1,5 @@
-//! Volumes outlive their object: what they hold is written on them, and a later object of the same name is held to it.
+//! Volumes that outlive their `Database`. They record their engine and version, and a later `Database` of the same name must
+//! match.
 
 use crate::database::kind::Database;
 use crate::database::observed::ObservedState;

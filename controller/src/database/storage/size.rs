@@ -1,4 +1,4 @@
-//! How large the volumes shall be: as large as people say, and larger where they fill up and may grow.
+//! The desired volume size: as specified, or larger through automatic expansion.
 
 use regent_core::view::VolumeView;
 

@@ -1,4 +1,4 @@
-//! Another major version of PostgreSQL: its servers cannot read the data. One member upgrades its own, and the others copy them.
+//! Major upgrades of PostgreSQL. The new server cannot read the old data, so one member upgrades its data and the others reclone.
 //!
 //! ```text
 //!   version: "18" ─► the last pod alone: the programs of both, and 17 serves ─► a copy is upgraded: for how long nobody could write
@@ -6,7 +6,7 @@
 //!           └─► version: "17": its pod is as before                                               └─► undo: the data of 17
 //! ```
 //!
-//! A word counts once, and only one that was said after the version: no upgrade begins again by itself.
+//! A confirmation applies once, and only if it was given after the version changed. So an upgrade never restarts by itself.
 
 use jiff::Timestamp;
 use regent_core::backup::{Rehearsal, RestoreStatus, UpgradeStep};

@@ -1,4 +1,4 @@
-//! A cluster that begins as the replica of a server outside.
+//! A cluster that starts as the replica of a source server.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! A second look changes nothing, and nothing of the user's gets lost.
+//! Injection is idempotent and preserves the user's fields.
 
 use super::*;
 

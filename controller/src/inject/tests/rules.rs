@@ -1,4 +1,4 @@
-//! People's own rules for clients.
+//! Client authentication rules.
 
 use serde_json::{Value, json};
 
