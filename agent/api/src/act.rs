@@ -193,12 +193,12 @@ fn named(cluster: &ClusterView, name: &str) -> Result<MemberId, ActError> {
 impl Change {
     fn target(&self, cluster: &ClusterView) -> Result<Option<MemberId>, ActError> {
         if self.scheduled_at.is_some() {
-            return Err(ActError::Invalid("scheduled_at is not supported: ask when it shall be done".to_owned()));
+            return Err(ActError::Invalid("scheduled_at is not supported: send the request when it should run".to_owned()));
         }
         if let Some(leader) = &self.leader
             && Some(named(cluster, leader)?) != cluster.primary
         {
-            return Err(ActError::Conflict(format!("'{leader}' is not the primary: look at the cluster again")));
+            return Err(ActError::Conflict(format!("'{leader}' is not the primary: check the cluster status")));
         }
         self.to.as_deref().map(|name| named(cluster, name)).transpose()
     }

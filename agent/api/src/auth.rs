@@ -89,7 +89,7 @@ impl Guard {
 async fn read(file: &Path) -> Result<Vec<String>, String> {
     let text = tokio::fs::read_to_string(file)
         .await
-        .map_err(|error| format!("read the agent's token file {}: {error}", file.display()))?;
+        .map_err(|error| format!("cannot read the agent's token file {}: {error}", file.display()))?;
     let tokens: Vec<String> = text.lines().map(|line| line.trim().to_owned()).filter(|line| !line.is_empty()).collect();
     if tokens.is_empty() || tokens.iter().any(|token| token.len() < TOKEN_MIN) {
         return Err(format!("the agent's token file {} holds a token of fewer than {TOKEN_MIN} characters", file.display()));

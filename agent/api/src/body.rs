@@ -55,7 +55,7 @@ pub(crate) fn json_object(bytes: &[u8]) -> Result<Value, Box<Reply>> {
     match serde_json::from_slice(bytes) {
         Ok(value @ Value::Object(_)) => Ok(value),
         Ok(_) => Err(Box::new(error_reply(StatusCode::BAD_REQUEST, "the body must be a JSON object"))),
-        Err(error) => Err(Box::new(error_reply(StatusCode::BAD_REQUEST, &format!("the body is no JSON: {error}")))),
+        Err(error) => Err(Box::new(error_reply(StatusCode::BAD_REQUEST, &format!("the body is not JSON: {error}")))),
     }
 }
 
@@ -70,6 +70,6 @@ where
         Err(error) if error.is::<http_body_util::LengthLimitError>() => {
             Err(Box::new(error_reply(StatusCode::PAYLOAD_TOO_LARGE, "the body is larger than 64 KiB")))
         }
-        Err(error) => Err(Box::new(error_reply(StatusCode::BAD_REQUEST, &format!("read the body: {error}")))),
+        Err(error) => Err(Box::new(error_reply(StatusCode::BAD_REQUEST, &format!("cannot read the body: {error}")))),
     }
 }

@@ -160,7 +160,7 @@ async fn converse<S>(
         .serve_connection(TokioIo::new(stream), service);
     tokio::select! {
         biased;
-        () = place.sent_away() => tracing::debug!("API connection gave way to a newer one"),
+        () = place.sent_away() => tracing::debug!("Closed an API connection to admit a newer one"),
         ended = watcher.watch(served) => if let Err(error) = ended {
             tracing::debug!(%error, "API connection ended");
         }

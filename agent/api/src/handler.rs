@@ -23,7 +23,7 @@ use crate::query::{self, Query};
 const READABLE: [&str; 8] = ["/patroni", "/cluster", "/history", "/config", "/metrics", "/backups", "/restore", "/site"];
 
 const NO_BACKUPS: &str =
-    "this member makes no backups: its settings have no section `backup`, or `regent archive` does not run beside it";
+    "this member takes no backups: its configuration has no `backup` section, or `regent archive` is not running on it";
 
 /// Followed by a member's name or id.
 const MEMBER: &str = "/members/";
@@ -53,7 +53,7 @@ impl Handler {
         let mut reply = match timeout(self.request_timeout, self.route(request, peer)).await {
             Ok(reply) => reply,
             Err(_) => {
-                let message = "not done in time: the outcome is unknown, look at /cluster before you ask again";
+                let message = "timed out: the outcome is unknown, check /cluster before you retry";
                 error_reply(StatusCode::GATEWAY_TIMEOUT, message)
             }
         };
@@ -102,7 +102,7 @@ impl Handler {
             return error_reply(status, &why);
         }
         if path == "/passwords" && peer.exposed {
-            return error_reply(StatusCode::FORBIDDEN, "a password is taken by TLS only: use https://");
+            return error_reply(StatusCode::FORBIDDEN, "passwords are accepted only over TLS: use https://");
         }
         if let Some(name) = path.strip_prefix(MEMBER) {
             let (force, dry_run) = (query::flag(&query, "force"), query::flag(&query, "dry_run"));
@@ -152,7 +152,7 @@ impl Handler {
             },
             "/restore" => match self.backend.restore().await {
                 Ok(Some(status)) => json_reply(StatusCode::OK, &json!(status)),
-                Ok(None) => error_reply(StatusCode::NOT_FOUND, "this member was never asked for a restore"),
+                Ok(None) => error_reply(StatusCode::NOT_FOUND, "no restore was requested on this member"),
                 Err(error) => act_error(&error),
             },
             _ => {
@@ -160,7 +160,7 @@ impl Handler {
                 self.metrics.observe(&self.backend.member(), &cluster);
                 match self.metrics.encode() {
                     Ok(text) => reply(StatusCode::OK, prometheus::TEXT_FORMAT, text),
-                    Err(error) => error_reply(StatusCode::INTERNAL_SERVER_ERROR, &format!("encode the metrics: {error}")),
+                    Err(error) => error_reply(StatusCode::INTERNAL_SERVER_ERROR, &format!("cannot encode the metrics: {error}")),
                 }
             }
         }

@@ -18,7 +18,7 @@ pub(crate) enum Lag {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LagError {
     /// Not understood.
-    #[error("lag '{0}' is not understood: give a number, bytes as 16kB, 10MB, 1GB, 1TB, or an age as 500ms, 5s, 1min")]
+    #[error("lag '{0}' is invalid: give a number, bytes as 16kB, 10MB, 1GB, 1TB, or an age as 500ms, 5s, 1min")]
     Malformed(String),
     /// Bytes where positions are counted in transactions.
     #[error("lag '{0}' is in bytes, but {1} counts transactions: give a plain number of transactions or an age such as 2s")]

@@ -61,7 +61,7 @@ pub struct ApiOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
     /// The address is taken or not ours.
-    #[error("open API port {address}: {source}: choose a free address for it in the settings")]
+    #[error("cannot open API port {address}: {source}: choose a free address in the configuration file")]
     Listen {
         /// Which.
         address: SocketAddr,

@@ -227,7 +227,7 @@ impl std::str::FromStr for UpgradeStep {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let found = [Self::Rehearse, Self::Begin, Self::End].into_iter().find(|step| step.as_str() == text);
-        found.ok_or_else(|| format!("'{text}' is no step of an upgrade"))
+        found.ok_or_else(|| format!("'{text}' is not an upgrade step"))
     }
 }
 

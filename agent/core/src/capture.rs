@@ -110,12 +110,13 @@ pub fn last_readers(told: &[(&str, &Capture)]) -> Option<String> {
     if let Some(slot) = told.iter().flat_map(|(_, capture)| &capture.slots).find(|slot| slot.survives) {
         let name = slot.name.replace('\'', "''");
         return Some(format!(
-            "readers of changes need it: end what reads by the slot {}, then SELECT pg_drop_replication_slot('{name}') on the primary",
+            "CDC consumers need it: stop the consumer of slot {}, then run SELECT pg_drop_replication_slot('{name}') on the \
+             primary",
             slot.name
         ));
     }
     let (name, _) = told.iter().find(|(_, capture)| capture.copies > 0)?;
-    Some(format!("{name} still has copies of readers' slots: while it runs, they end within half a minute; try again then"))
+    Some(format!("{name} still has copies of CDC slots: if it is running, it drops them within 30 s; try again then"))
 }
 
 #[cfg(test)]

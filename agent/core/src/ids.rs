@@ -45,7 +45,7 @@ pub enum EngineKind {
 
 /// The text names no engine.
 #[derive(Debug, thiserror::Error)]
-#[error("unknown engine '{0}': say mysql, mariadb or postgres")]
+#[error("unknown engine '{0}': use mysql, mariadb or postgres")]
 pub struct UnknownEngine(String);
 
 // === impl MemberId ===

@@ -15,7 +15,7 @@ use crate::state::ClusterState;
 use crate::time::Clocks;
 
 /// Why the second member has no vote yet.
-const TOGETHER: &str = "gets its vote together with a third member: with two votes the loss of either would stop the cluster";
+const TOGETHER: &str = "becomes a voter together with a third member: with two voters, the loss of either would stop the cluster";
 /// A voter that takes no part for so long is told of: a restart is over by then.
 const LONG: Duration = Duration::from_secs(600);
 
@@ -117,14 +117,14 @@ pub fn removal_obstacle(state: &ClusterState, roster: &Roster, member: MemberId,
     let acks = state.settings.required_acks as usize;
     let is_database = state.members.get(&member).is_some_and(|info| !info.witness);
     if !force && is_database && stay.len() < 2 {
-        return Some(format!("without {member} no write has a second copy: add a member first, or say force"));
+        return Some(format!("without {member} no write has a second copy: add a member first, or use --force"));
     }
     if !force && is_database && acks > 0 && stay.len() <= acks {
-        return Some(format!("required_acks = {acks} needs {} database members: lower it first, or say force", acks + 1));
+        return Some(format!("required_acks = {acks} needs {} database members: lower it first, or use --force", acks + 1));
     }
     let voters = roster.voters.iter().filter(|id| **id != member).count();
     if !force && roster.voters.contains(&member) && voters < 3 && roster.voters.len() >= 3 {
-        return Some(format!("{voters} voters tolerate the loss of none: add a member first, or say force"));
+        return Some(format!("{voters} voters cannot tolerate a failure: add a member first, or use --force"));
     }
     None
 }
@@ -174,7 +174,7 @@ fn obstacle(state: &ClusterState, roster: &Roster, step: &Step) -> Option<String
         if !roster.connected.contains(id) {
             return Some(format!("{id} does not answer yet"));
         }
-        (!roster.caught_up.contains(id)).then(|| format!("{id} does not have the whole log yet"))
+        (!roster.caught_up.contains(id)).then(|| format!("{id} has not caught up with the Raft log yet"))
     };
     match step {
         Step::Settle | Step::AddLearner(_) | Step::HandOver(_) => None,
@@ -185,19 +185,19 @@ fn obstacle(state: &ClusterState, roster: &Roster, step: &Step) -> Option<String
         }
         Step::Replace { old, new } => {
             let alive = roster.connected.contains(old);
-            let alive = alive.then(|| format!("{old} answers, though {new} has its name: stop one of them"));
+            let alive = alive.then(|| format!("{old} is still running, but {new} has the same name: stop one of them"));
             alive.or_else(|| waits(new)).or_else(|| majority_obstacle(roster, &[*old], &[*new]))
         }
         Step::Remove(id) | Step::Forget(id) => {
             if state.primary.as_ref().is_some_and(|primary| primary.member == *id) {
-                return Some(format!("{id} is to be removed and is the primary: switch over first"));
+                return Some(format!("cannot remove {id} while it is the primary: switch over first"));
             }
             if state.sync.members.contains(id) {
-                return Some(format!("{id} is to be removed and is in the sync set still"));
+                return Some(format!("cannot remove {id} until it has left the sync set"));
             }
             let successor = roster.learners.iter().any(|new| lost_voter_of(state, roster, *new) == Some(*id));
             if successor {
-                return Some(format!("{id} gives its vote to the member that stands for it"));
+                return Some(format!("{id} is transferring its vote to its replacement"));
             }
             majority_obstacle(roster, &[*id], &[])
         }
@@ -210,7 +210,7 @@ fn majority_obstacle(roster: &Roster, out: &[MemberId], new: &[MemberId]) -> Opt
     let after: BTreeSet<MemberId> = roster.voters.iter().filter(|id| !out.contains(id)).chain(new.iter()).copied().collect();
     let answer = after.intersection(&roster.connected).count();
     let too_few = touches && answer * 2 <= after.len();
-    too_few.then(|| format!("{answer} of the {} voters that would be left answer: no majority", after.len()))
+    too_few.then(|| format!("only {answer} of the {} remaining voters are reachable: no majority", after.len()))
 }
 
 // === impl Missing ===
@@ -228,8 +228,8 @@ impl Missing {
         let lost = long.first()?;
         let (all, left) = (roster.voters.len(), roster.voters.iter().copied().filter(takes_part).count());
         Some(format!(
-            "without {} for more than {} minutes: {left} of {all} voters take part, and {} must; bring back who is missing, \
-             or remove who is lost for good: regentctl member remove {lost}",
+            "{} unreachable for more than {} minutes: {left} of {all} voters are active, and a quorum needs {}; restart the \
+             missing members, or remove those that are permanently lost: regentctl member remove {lost}",
             long.join(", "),
             LONG.as_secs() / 60,
             all / 2 + 1

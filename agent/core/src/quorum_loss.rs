@@ -11,14 +11,14 @@ use crate::{ClusterState, MemberId};
 pub fn given_up(state: &ClusterState, me: MemberId, named: &BTreeSet<MemberId>) -> Result<BTreeMap<MemberId, String>, String> {
     if state.members.get(&me).is_some_and(|info| info.witness) {
         return Err(format!(
-            "{me} is a witness and has no data: recover a member that has some; if none is left, load a backup into a new cluster"
+            "{me} is a witness and has no data: recover a database member; if none is left, restore a backup into a new cluster"
         ));
     }
     let others = state.members.iter().filter(|(id, _)| **id != me);
     let addresses: BTreeMap<MemberId, String> = others.map(|(id, info)| (*id, info.peer_address.clone())).collect();
     if !addresses.keys().eq(named) {
         let names: Vec<String> = addresses.keys().map(ToString::to_string).collect();
-        return Err(format!("the others are {}: all of them must be lost, and named", names.join(", ")));
+        return Err(format!("the other members are {}: all of them must be lost and named in the request", names.join(", ")));
     }
     Ok(addresses)
 }
@@ -30,7 +30,7 @@ pub fn given_up(state: &ClusterState, me: MemberId, named: &BTreeSet<MemberId>) 
 /// The reason for the refusal.
 pub fn check_unreachable(reachable: impl IntoIterator<Item = MemberId>) -> Result<(), String> {
     reachable.into_iter().next().map_or(Ok(()), |who| {
-        Err(format!("{who} is there still: stop its agent and its server for good first, or bring the majority back"))
+        Err(format!("{who} is still reachable: stop its agent and its server permanently first, or restore the quorum"))
     })
 }
 

@@ -60,14 +60,14 @@ pub fn obstacle(state: &ClusterState, member: MemberId, request: &RestoreWish) -
     // A rehearsal does not change the cluster.
     if state.settings.durability == Durability::Strict && *request != RestoreWish::Upgrade(UpgradeStep::Rehearse) {
         return Some(
-            "durability is strict, and until others have copied the restored data one server alone acknowledges: \
-             `regentctl config set durability=sync` first, and strict again afterwards",
+            "durability is strict, but no replica can acknowledge writes until it has cloned the restored data: run \
+             `regentctl config set durability=sync` first, and set strict again afterwards",
         );
     }
     let is_tagged = state.members.get(&member).is_some_and(|info| info.tags.nofailover);
     let is_candidate = !is_tagged && (state.sync.mode == SyncMode::Async || state.sync.members.contains(&member));
     (!is_candidate && !is_primary(state, member))
-        .then_some("this member cannot become primary now, as the one that restores must: name another by --member")
+        .then_some("the restoring member must become primary, and this one cannot now: choose another with --member")
 }
 
 /// Whether `member` is to run `pg_upgrade` on its stopped data now.
@@ -90,7 +90,7 @@ impl Swap {
         if state.switchover.as_ref().is_some_and(|pending| pending.epoch == state.epoch) {
             return Next::Wait;
         }
-        let (to, reason) = (Some(self.member), format!("it is about to take in {}", self.description));
+        let (to, reason) = (Some(self.member), format!("preparing to replace the data with {}", self.description));
         Next::Propose(Box::new(Command::RequestSwitchover { epoch: state.epoch, to, allow_data_loss: false, reason }))
     }
 
@@ -107,13 +107,13 @@ impl Swap {
     pub fn advance(&self, state: &ClusterState, ticket: Ticket) -> Next {
         let has_ended = state.lives > ticket.since;
         match &state.restoring {
-            Some(restoring) if restoring.member != self.member => Next::Refused(format!("{} restores", restoring.member)),
+            Some(restoring) if restoring.member != self.member => Next::Refused(format!("{} is restoring", restoring.member)),
             Some(_) => Next::Wait,
             None if has_ended && state.life != ticket.life => Next::Cancelled,
             None if has_ended && self.serves(state) => Next::Done,
             None if has_ended => Next::Wait,
             None if self.may_begin(state) => Next::Propose(Box::new(self.command(state, ticket))),
-            None => Next::Refused("another member has become primary meanwhile: ask again".to_owned()),
+            None => Next::Refused("another member has become primary meanwhile: try again".to_owned()),
         }
     }
 

@@ -12,15 +12,15 @@ pub use at_login::only_sets;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadServerSetting {
     /// Regent sets it itself.
-    #[error("server setting '{0}' belongs to Regent: remove it")]
+    #[error("server setting '{0}' is managed by Regent: remove it")]
     Owned(String),
     /// The server would not know it, or would read more than a name.
-    #[error("'{0}' is no name of a server setting")]
+    #[error("'{0}' is not a valid server setting name")]
     NoName(String),
     /// Replicas would be shut out, or write: it does not count.
     #[error(
-        "server setting '{0}' runs for Regent's replicas, too, and what they have no right to keeps them out: it may only say how sessions \
-         are (SET …), without tables and functions of your own"
+        "server setting '{0}' also runs for Regent's replicas, and a missing privilege would lock them out: it may only set \
+         session variables (SET …), without tables or user-defined functions"
     )]
     Runs(String),
 }

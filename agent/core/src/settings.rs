@@ -156,7 +156,8 @@ pub enum UnsafeSettings {
     },
     /// The death of the coordinator would stop a healthy primary.
     #[error(
-        "2 x election maximum {election} + renew interval {renew} + rpc_timeout {rpc} + stop_budget {stop} must be less than lease {lease} (milliseconds): else the coordinator's death would stop a healthy primary"
+        "2 x election maximum {election} + renew interval {renew} + rpc_timeout {rpc} + stop_budget {stop} must be less than \
+         lease {lease} (milliseconds): otherwise losing the Raft leader would stop a healthy primary"
     )]
     ElectionOutsideLease {
         /// Longest election time-out, ms.
@@ -172,7 +173,10 @@ pub enum UnsafeSettings {
     },
     /// The same, while agents run Raft with the timings of a longer lease.
     #[error(
-        "an agent runs Raft with an election maximum of {election} until it restarts: 2 x {election} + renew interval {renew} + rpc_timeout {rpc} + stop_budget {stop} must be less than lease {lease} (milliseconds), else the coordinator's death would stop a healthy primary: write lease_ms: {lease} into every member's settings, restart the agents one by one, then set it again"
+        "an agent runs Raft with an election maximum of {election} until it restarts: 2 x {election} + renew interval {renew} \
+         + rpc_timeout {rpc} + stop_budget {stop} must be less than lease {lease} (milliseconds), or losing the Raft leader \
+         would stop a healthy primary: write lease_ms: {lease} into every member's configuration file, restart the agents one \
+         by one, then set it again"
     )]
     ElectionStillLonger {
         /// Longest election time-out that runs, ms.

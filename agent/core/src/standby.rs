@@ -57,6 +57,6 @@ pub fn hand_over(state: &ClusterState, heir: String, at_ms: u64) -> Option<Comma
 #[must_use]
 pub fn take_back(state: &ClusterState, epoch: Epoch) -> Option<Command> {
     let to = unconfirmed_hand_over(state)?;
-    let reason = format!("the cluster {} does not take over", to.heir);
+    let reason = format!("the cutover to cluster {} was rolled back", to.heir);
     Some(Command::Vacate { member: MemberId::OUTSIDE, epoch, reason, position: Some(to.held.clone()) })
 }

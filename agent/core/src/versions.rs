@@ -43,7 +43,7 @@ const fn row(engine: EngineKind, from: (u32, u32, u32), shown: &'static str, sta
 const TABLE: [Row; 23] = {
     use EngineKind::{Mariadb, Mysql, Postgres};
     use Standing::{Ending, Refused, Supported, Tested, Warned};
-    const OLD_SERIES: &str = "the series gets no more corrections: upgrade to the next one with long-term support";
+    const OLD_SERIES: &str = "this release series gets no more fixes: upgrade to the next one with long-term support";
     const TOO_NEW: &str = "newer than what Regent was tested with: try it on a copy first";
     [
         row(
@@ -53,40 +53,22 @@ const TABLE: [Row; 23] = {
             Refused,
             "it lacks settings that Regent needs: upgrade to the newest 8.0, then to 8.4",
         ),
-        row(Mysql, (8, 0, 30), "8.0 from 8.0.30 on", Warned, "the series gets no more corrections: upgrade to 8.4.2 or newer"),
-        row(Mysql, (8, 1, 0), "8.1 to 8.3", Warned, "the series gets no more corrections: upgrade to 8.4.2 or newer"),
+        row(Mysql, (8, 0, 30), "8.0 from 8.0.30 on", Warned, "this release series gets no more fixes: upgrade to 8.4.2 or newer"),
+        row(Mysql, (8, 1, 0), "8.1 to 8.3", Warned, "this release series gets no more fixes: upgrade to 8.4.2 or newer"),
         row(Mysql, (8, 4, 0), "8.4", Tested, ""),
         row(Mysql, (9, 0, 0), "9", Tested, ""),
         row(Mysql, (10, 0, 0), "after 9", Warned, TOO_NEW),
-        row(Mariadb, (0, 0, 0), "before 10.10", Refused, "a former primary cannot follow in it: upgrade to 10.11"),
+        row(Mariadb, (0, 0, 0), "before 10.10", Refused, "a former primary cannot rejoin as a replica: upgrade to 10.11"),
         row(Mariadb, (10, 10, 0), "10.10", Warned, OLD_SERIES),
-        row(
-            Mariadb,
-            (10, 11, 0),
-            "10.11 before 10.11.19",
-            Warned,
-            "faults of its replication and copies are mended in 10.11.19: update",
-        ),
+        row(Mariadb, (10, 11, 0), "10.11 before 10.11.19", Warned, "replication and cloning bugs are fixed in 10.11.19: update"),
         row(Mariadb, (10, 11, 19), "10.11 from 10.11.19 on", Tested, ""),
         row(Mariadb, (11, 0, 0), "11.0 to 11.3", Warned, OLD_SERIES),
-        row(
-            Mariadb,
-            (11, 4, 0),
-            "11.4 before 11.4.13",
-            Warned,
-            "faults of its replication and copies are mended in 11.4.13: update",
-        ),
+        row(Mariadb, (11, 4, 0), "11.4 before 11.4.13", Warned, "replication and cloning bugs are fixed in 11.4.13: update"),
         row(Mariadb, (11, 4, 13), "11.4 from 11.4.13 on", Supported, ""),
         row(Mariadb, (11, 5, 0), "11.5 to 11.7", Warned, OLD_SERIES),
-        row(
-            Mariadb,
-            (11, 8, 0),
-            "11.8 before 11.8.9",
-            Warned,
-            "faults of its replication and copies are mended in 11.8.9: update",
-        ),
+        row(Mariadb, (11, 8, 0), "11.8 before 11.8.9", Warned, "replication and cloning bugs are fixed in 11.8.9: update"),
         row(Mariadb, (11, 8, 9), "11.8 from 11.8.9 on", Tested, ""),
-        row(Mariadb, (12, 0, 0), "12 before 12.3.3", Warned, "faults of its replication and copies are mended in 12.3.3: update"),
+        row(Mariadb, (12, 0, 0), "12 before 12.3.3", Warned, "replication and cloning bugs are fixed in 12.3.3: update"),
         row(Mariadb, (12, 3, 3), "12 from 12.3.3 on", Supported, ""),
         row(Mariadb, (13, 0, 0), "after 12", Warned, TOO_NEW),
         row(
@@ -133,8 +115,10 @@ pub fn judge(engine: EngineKind, said: &str) -> Verdict {
     };
     if let Some(other) = other {
         let (is, wanted) = (product(other), product(engine));
-        let message =
-            format!("the server is {is}, the settings say {wanted}: name the program of {wanted}, or `engine: {other}`");
+        let message = format!(
+            "the server is {is}, but the configuration says {wanted}: configure the binary of {wanted}, or set `engine: \
+                 {other}`"
+        );
         return Verdict { standing: Standing::Refused, message };
     }
     let Some(version) = Version::of(said) else { return Verdict { standing: Standing::Supported, message: String::new() } };

@@ -97,7 +97,7 @@ impl ClusterView {
         let obstacle = |new: &MemberView| {
             let others = replicas.iter().filter(|other| other.id != new.id).map(|other| (other.id, &*other.version));
             let (older, said) = left_behind(engine, &new.version, others)?;
-            Some(format!("{older} runs {said} and could not follow {} ({}): upgrade {older} first", new.id, new.version))
+            Some(format!("{older} runs {said} and could not replicate from {} ({}): upgrade {older} first", new.id, new.version))
         };
         let fits = |member: &&&MemberView| to.map_or(member.role == Role::Replica && member.in_sync_set, |to| member.id == to);
         let obstacles: Vec<Option<String>> = replicas.iter().filter(fits).map(|member| obstacle(member)).collect();

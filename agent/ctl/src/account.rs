@@ -20,11 +20,12 @@ pub(crate) async fn change(client: &Client, wish: &AccountPassword, output: Outp
     client.refuse_of_database(&wish.account).await?;
     let view = client.cluster().await?;
     let primary = view.members.iter().find(|member| Some(member.id) == view.primary);
-    let primary = primary.ok_or_else(|| Failure::Refused(format!("nobody serves: {}", view.status)))?;
+    let primary = primary.ok_or_else(|| Failure::Refused(format!("no writable primary: {}", view.status)))?;
     let keep_s = wish.keep.filter(|_| !wish.now).map_or(0, |keep| keep.as_secs().max(1));
-    let old = if keep_s > 0 { "The old one stays good for a while." } else { "The old one ends at once." };
-    confirm(wish.yes, &format!("Give {} of {} another password? {old}", wish.account, view.name))?;
-    let password = written(&wish.file).map_err(|error| Failure::Usage(format!("write {}: {error}", wish.file.display())))?;
+    let old = if keep_s > 0 { "The old one stays valid for a while." } else { "The old one expires now." };
+    confirm(wish.yes, &format!("Change the password of {} in {}? {old}", wish.account, view.name))?;
+    let password =
+        written(&wish.file).map_err(|error| Failure::Usage(format!("cannot write {}: {error}", wish.file.display())))?;
     let body = json!({ "account": wish.account, "password": password, "keep_s": keep_s });
     let mut answer: Value = client.to(&[&primary.api_address]).change(Method::POST, "/passwords", &body).await?;
     let until = answer["old_until"].as_i64().and_then(|until| Timestamp::from_second(until).ok());
@@ -33,15 +34,16 @@ pub(crate) async fn change(client: &Client, wish: &AccountPassword, output: Outp
     crate::print(output, &answer, || {
         let user = answer["user"].as_str().unwrap_or(&wish.account);
         let old = match until {
-            Some(until) => format!("The old one is good until {until}."),
+            Some(until) => format!("The old one is valid until {until}."),
             None if answer["changed"] == false => {
-                "Nothing was changed: the account had this password already. For another one name a new --file.".to_owned()
+                "Nothing was changed: the account already has this password. For a new one, pass a new --file.".to_owned()
             }
-            None => "The old password is good no more.".to_owned(),
+            None => "The old password is no longer valid.".to_owned(),
         };
         let settings = answer["settings_file"].as_str().map_or_else(String::new, |path| {
             format!(
-                "\nWrite it into {path} on every member, too: a restore to another cluster begins with the one that is there."
+                "\nAlso write it into {path} on every member: a restore to another cluster starts with the password in that \
+                 file."
             )
         });
         format!("Log in as {user}, with the password in {}. {old}{settings}", wish.file.display())

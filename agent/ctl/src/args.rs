@@ -444,7 +444,7 @@ pub(crate) enum Output {
 
 fn duration(text: &str) -> Result<Duration, String> {
     let text = if text.bytes().all(|byte| byte.is_ascii_digit()) { format!("{text}s") } else { text.to_owned() };
-    let wrong = || format!("'{text}' is no positive time: write 500ms or 5s");
+    let wrong = || format!("'{text}' is not a positive duration: write 500ms or 5s");
     regent_sys::duration::parse(&text).filter(|duration| !duration.is_zero()).ok_or_else(wrong)
 }
 

@@ -35,17 +35,17 @@ pub(crate) async fn run(client: &Client, command: &BackupCommand, output: Output
             let status = told(client, &view).await?;
             crate::print(output, &status, || headline(&status, Timestamp::now()))?;
             let good = trouble(&status, Timestamp::now()).is_none();
-            good.then_some(()).ok_or_else(|| Failure::Refused("the backups need somebody: see above".to_owned()))
+            good.then_some(()).ok_or_else(|| Failure::Refused("the backups need attention: see above".to_owned()))
         }
         BackupCommand::Now { member } => {
             let by = match member {
                 Some(member) => Some(crate::member::find(&view, member)?),
                 None => maker(&view).and_then(|id| view.members.iter().find(|member| member.id == id)),
             };
-            let by = by.ok_or_else(|| Failure::Refused("there is no member that could make a backup".to_owned()))?;
+            let by = by.ok_or_else(|| Failure::Refused("no member can take a backup".to_owned()))?;
             let answer: Value = client.to(&[&by.api_address]).change(Method::POST, "/backups", &json!({})).await?;
             crate::print(output, &answer, || {
-                format!("{} makes a backup: `regentctl backup list` shows it when it is there", by.name)
+                format!("{} is taking a backup: `regentctl backup list` shows it when it is complete", by.name)
             })
         }
     }
@@ -54,7 +54,7 @@ pub(crate) async fn run(client: &Client, command: &BackupCommand, output: Output
 /// What the primary's archive process tells.
 async fn told(client: &Client, view: &ClusterView) -> Result<BackupStatus, Failure> {
     let primary = view.members.iter().find(|member: &&MemberView| Some(member.id) == view.primary);
-    let primary = primary.ok_or_else(|| Failure::Refused(format!("nobody serves: {}", view.status)))?;
+    let primary = primary.ok_or_else(|| Failure::Refused(format!("no writable primary: {}", view.status)))?;
     // Whoever was asked may be the primary, and its address in the cluster may mean nothing here.
     if let Ok(status) = client.get::<BackupStatus>("/backups").await
         && status.archives
@@ -77,10 +77,10 @@ fn headline(status: &BackupStatus, now: Timestamp) -> String {
         || "nothing can be restored yet".to_owned(),
         |age| format!("{} up to {age} ago", if has_failed { "archived" } else { "restorable" }),
     );
-    let base = status.newest().and_then(|base| ago(base.at_ms)).map(|age| format!("newest base {age} ago"));
+    let base = status.newest().and_then(|base| ago(base.at_ms)).map(|age| format!("newest base backup {age} ago"));
     let gaps = status.gaps;
     let gaps = (gaps > 0).then(|| format!("{gaps} {}", if gaps == 1 { "gap" } else { "gaps" }));
-    let kept = status.kept.then(|| "what there was before the restore is kept until `regentctl restore --done`".to_owned());
+    let kept = status.kept.then(|| "the pre-restore data are kept until `regentctl restore --done`".to_owned());
     let doing = Some(status.doing.clone()).filter(|doing| !doing.is_empty());
     let drill = match &status.drill {
         None => base.as_ref().map(|_| "no restore drill yet".to_owned()),
@@ -99,10 +99,10 @@ fn trouble(status: &BackupStatus, now: Timestamp) -> Option<String> {
     let told = Timestamp::from_millisecond(i64::try_from(status.at_ms).unwrap_or(0)).unwrap_or(Timestamp::UNIX_EPOCH);
     let silent = now.duration_since(told);
     if silent > SILENT {
-        return Some(format!("SILENT for {}: `regent archive` does not run beside the primary", age(silent)));
+        return Some(format!("NO REPORT for {}: `regent archive` is not running on the primary", age(silent)));
     }
     if !status.archives && status.trouble.is_empty() {
-        return Some("the log is not stored yet".to_owned());
+        return Some("the WAL or binlog is not archived yet".to_owned());
     }
     Some(status.trouble.clone()).filter(|trouble| !trouble.is_empty())
 }
@@ -149,11 +149,11 @@ mod tests {
         };
         assert_eq!(
             headline(&status, now),
-            "backups: restorable up to 4 s ago, newest base 5 h ago, no restore drill yet, 3.0 GB"
+            "backups: restorable up to 4 s ago, newest base backup 5 h ago, no restore drill yet, 3.0 GB"
         );
         assert!(window(&status).ends_with("1970-01-12T08:46:41Z to 1970-01-12T13:46:36Z, to any second"), "{}", window(&status));
         status.at_ms = 999_000_000;
-        assert!(headline(&status, now).contains("SILENT for 16 min"));
+        assert!(headline(&status, now).contains("NO REPORT for 16 min"));
         assert!(trouble(&BackupStatus { at_ms: 999_999_000, ..BackupStatus::default() }, now).is_some());
     }
 }

@@ -82,13 +82,13 @@ fn lack(own: &[String], member: &MemberView) -> Option<String> {
     let (name, newest) = (&member.name, own.first()?);
     let silent = member.age_ms.is_none_or(|age| age > SILENT_MS);
     let why = match &member.certificate {
-        _ if silent => "is silent: start it, or say --without, and give it the new files before it starts".to_owned(),
-        None => "has an agent that takes no new CA without a restart: upgrade it first".to_owned(),
-        Some(has) if has.signed_by != *newest => format!("shows a certificate of CA {}, not of {newest}", has.signed_by),
-        Some(has) if !has.believes.contains(newest) => format!("does not believe CA {newest}"),
+        _ if silent => "is unreachable: start it, or pass --without and give it the new files before it starts".to_owned(),
+        None => "has an agent that cannot load a new CA without a restart: upgrade it first".to_owned(),
+        Some(has) if has.signed_by != *newest => format!("presents a certificate of CA {}, not of {newest}", has.signed_by),
+        Some(has) if !has.believes.contains(newest) => format!("does not trust CA {newest}"),
         Some(has) if own.len() == 1 && has.believes.len() > 1 => {
             let old: Vec<&str> = has.believes.iter().filter(|key| *key != newest).map(String::as_str).collect();
-            format!("still believes the old CA {}", old.join(", "))
+            format!("still trusts the old CA {}", old.join(", "))
         }
         Some(_) => return None,
     };
@@ -114,7 +114,8 @@ impl Place {
         let text = match self {
             Self::Directory(dir) => {
                 let path = dir.join("ca.pem");
-                std::fs::read_to_string(&path).map_err(|error| Failure::Usage(format!("read {}: {error}", path.display())))?
+                std::fs::read_to_string(&path)
+                    .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))?
             }
             Self::Secret(secret) => secret.get("ca.crt")?,
         };
@@ -162,9 +163,9 @@ impl Place {
     fn way(&self, files: &str) -> String {
         match self {
             Self::Directory(dir) => {
-                format!("copy {files} from {} to each member: agents take them within seconds", dir.display())
+                format!("copy {files} from {} to each member: agents load them within seconds", dir.display())
             }
-            Self::Secret(_) => "the kubelets bring it to the members within two minutes".to_owned(),
+            Self::Secret(_) => "the kubelets deliver it to the members within two minutes".to_owned(),
         }
     }
 }
@@ -181,22 +182,22 @@ impl Change<'_> {
             let own = self.place.keys()?;
             match next(&own, &view, &self.rotation.without) {
                 Next::Begin if ends => {
-                    return self.say("done", &format!("CA {} alone is believed by all members", own.join(", ")));
+                    return self.say("done", &format!("all members trust only CA {}", own.join(", ")));
                 }
                 Next::Begin => {
                     if self.rotation.dry_run {
-                        return self.say("begin", "would make a new CA, to be believed beside the old one");
+                        return self.say("begin", "would create a new CA, trusted alongside the old one");
                     }
                     confirm(
                         self.rotation.yes,
-                        &format!("Replace the CA of {}? It takes two steps; nobody is interrupted.", view.name),
+                        &format!("Replace the CA of {}? It takes two steps and causes no downtime.", view.name),
                     )?;
                     self.place.begin()?;
                     self.place.renew()?;
                     let way = self.place.way("ca.pem and its own m<ID>.pem and m<ID>.key");
                     self.say(
                         "begun",
-                        &format!("a new CA is believed beside the old one; {way}, in any order; then do the same again"),
+                        &format!("a new CA is trusted alongside the old one; {way}, in any order; then run this command again"),
                     )?;
                 }
                 Next::End => {
@@ -206,7 +207,10 @@ impl Change<'_> {
                     self.place.end()?;
                     ends = true;
                     let way = self.place.way("ca.pem");
-                    self.say("ended", &format!("the old CA is dropped; {way}; 'regentctl certs' shows who still believes it"))?;
+                    self.say(
+                        "ended",
+                        &format!("the old CA is dropped; {way}; 'regentctl certs' shows which members still trust it"),
+                    )?;
                 }
                 Next::Wait(lacks) => {
                     ends |= own.len() == 1;
@@ -266,9 +270,9 @@ mod tests {
         let (old, both) = (["a".to_owned()], ["b".to_owned(), "a".to_owned()]);
         let all = |one: &str, believes: &[&str]| next(&both, &view(&[("m1", "b", &["b", "a"]), ("m2", one, believes)]), &[]);
         assert_eq!(next(&old, &view(&[("m1", "a", &["a"])]), &[]), Next::Begin);
-        assert!(waits(&all("a", &["a"]), "m2 shows a certificate of CA a"));
-        assert!(waits(&all("a", &["b", "a"]), "m2 shows"));
-        assert!(waits(&all("b", &["a"]), "m2 does not believe"));
+        assert!(waits(&all("a", &["a"]), "m2 presents a certificate of CA a"));
+        assert!(waits(&all("a", &["b", "a"]), "m2 presents"));
+        assert!(waits(&all("b", &["a"]), "m2 does not trust"));
         assert_eq!(all("b", &["b", "a"]), Next::End);
     }
 
@@ -276,7 +280,7 @@ mod tests {
     fn no_second_change_begins_while_somebody_believes_the_old_ca() {
         let new = ["b".to_owned()];
         let members = view(&[("m1", "b", &["b"]), ("m2", "b", &["b", "a"])]);
-        assert!(waits(&next(&new, &members, &[]), "m2 still believes the old CA a"));
+        assert!(waits(&next(&new, &members, &[]), "m2 still trusts the old CA a"));
         assert_eq!(next(&new, &members, &["m2".to_owned()]), Next::Begin);
     }
 
@@ -284,7 +288,7 @@ mod tests {
     fn a_silent_member_and_an_older_agent_hold_a_change_up_unless_they_are_left_out() {
         let mut members = view(&[("m1", "a", &["a"]), ("m2", "a", &["a"])]);
         members.members[1].age_ms = None;
-        assert!(waits(&next(&["a".to_owned()], &members, &[]), "m2 is silent"));
+        assert!(waits(&next(&["a".to_owned()], &members, &[]), "m2 is unreachable"));
         members.members[1].age_ms = Some(5);
         members.members[1].certificate = None;
         assert!(waits(&next(&["a".to_owned()], &members, &[]), "upgrade it first"));

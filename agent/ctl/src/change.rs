@@ -62,7 +62,7 @@ pub(crate) async fn take_over(
         return appoint(client, ("take-over", "/failover?take_over"), change, &body, output).await;
     }
     if when_possible {
-        confirm(change.yes, &format!("Take over as soon as nothing stands against it, in {}?", view.name))?;
+        confirm(change.yes, &format!("Cut over to {} as soon as all checks pass?", view.name))?;
         until_possible(client, change).await?;
     }
     // Whoever was asked before would be late now.
@@ -70,20 +70,21 @@ pub(crate) async fn take_over(
     appoint(client, TAKE_OVER, &asked, &hand_over(&asked, change.dry_run), output).await?;
     if is_site && output == Output::Table && !change.dry_run {
         println!(
-            "The other site takes no writes any more, and follows this one if its settings name it: see 'regentctl list' there."
+            "The other site no longer accepts writes. It replicates from this one if configured to: see 'regentctl list' there."
         );
         return Ok(());
     }
     if output == Output::Table && !change.dry_run {
-        let outside = outside.unwrap_or_else(|| "the old server".to_owned());
+        let outside = outside.unwrap_or_else(|| "the source server".to_owned());
         let stays = match view.engine {
             Some(EngineKind::Mariadb) => {
-                "is closed, and a restart forgets `read_only`: write read_only = ON into its settings file at once"
+                "is fenced, but a restart resets `read_only`: add read_only = ON to its configuration file now"
             }
-            _ => "is closed and stays so",
+            _ => "is fenced and stays fenced",
         };
         println!(
-            "{outside} {stays}. Now: let clients go to the routers of this cluster, stop {outside} for good, and take `move_in` out of the settings."
+            "{outside} {stays}. Next: point clients to this cluster's routers, stop {outside} permanently, and remove \
+             `move_in` from the configuration."
         );
     }
     Ok(())
@@ -98,7 +99,7 @@ async fn take_over_rows(
     output: Output,
 ) -> Result<(), Failure> {
     if change.to.is_some() {
-        return Err(Failure::Refused("this cluster has a primary, and no other member can take over: leave --to out".to_owned()));
+        return Err(Failure::Refused("this cluster has a primary, and only it can take over: omit --to".to_owned()));
     }
     let path = if lost { "/failover?take_over" } else { TAKE_OVER.1 };
     if !change.dry_run && !change.yes && !when_possible {
@@ -107,13 +108,14 @@ async fn take_over_rows(
     }
     if !change.dry_run {
         let loss = if lost { " Acknowledged writes may be lost." } else { "" };
-        confirm(change.yes, &format!("Take-over of {} from the server that it moves in from?{loss}", view.name))?;
+        confirm(change.yes, &format!("Cut over to {} from its source server?{loss}", view.name))?;
     }
     if when_possible {
         until_possible(client, change).await?;
     }
     let done = client.change(Method::POST, path, &json!({ "dry_run": change.dry_run, "allow_data_loss": lost })).await?;
-    let next = ". Now: let clients go to the routers of this cluster, stop it for good, and take `move_in` out of the settings.";
+    let next = ". Next: point clients to this cluster's routers, stop the source permanently, and remove `move_in` from the \
+         configuration.";
     crate::print(output, &done, || {
         format!("{}{}", done["message"].as_str().unwrap_or_default(), if change.dry_run { "" } else { next })
     })
@@ -150,9 +152,9 @@ pub(crate) async fn pause(client: &Client, paused: bool, output: Output) -> Resu
 
 /// Copy the data of a replica anew.
 pub(crate) async fn reinit(client: &Client, member: &str, force: bool, yes: bool, output: Output) -> Result<(), Failure> {
-    confirm(yes, &format!("Copy the data of {member} anew? What only it holds is lost."))?;
+    confirm(yes, &format!("Reclone {member}? Data that only this member holds will be lost."))?;
     let value = client.change(Method::POST, "/reinitialize", &json!({ "member": member, "force": force })).await?;
-    crate::print(output, &value, || format!("{member} copies its data anew: see its progress with 'regentctl watch'"))
+    crate::print(output, &value, || format!("{member} is being recloned: see its progress with 'regentctl watch'"))
 }
 
 /// One member goes on without the others, which are lost for good.
@@ -164,15 +166,18 @@ pub(crate) async fn recover(client: &Client, member: &str, dry_run: bool, yes: b
     let lost: Vec<String> = others.iter().map(|other| other.id.to_string()).collect();
     if !dry_run {
         let others = others.iter().map(|other| other.name.as_str()).collect::<Vec<_>>().join(", ");
-        confirm(yes, &format!("Are {others} lost for good, never to be started again? What only they hold is lost."))?;
+        confirm(
+            yes,
+            &format!("Are {others} permanently lost, never to be started again? Data that only they hold will be lost."),
+        )?;
     }
     let body = json!({ "member": left.to_string(), "lost": lost, "dry_run": dry_run });
     let value = client.change(Method::POST, "/recover", &body).await?;
-    let next =
-        "if it was no primary: 'regentctl failover --allow-data-loss'. Then start the others with empty directories: they join";
+    let next = "if it was not the primary, run 'regentctl failover --allow-data-loss'. Then start the others with empty directories \
+         to rejoin them";
     crate::print(output, &value, || match value["message"].as_str() {
         Some(plan) => plan.to_owned(),
-        None => format!("{member} starts again as the only member; see 'regentctl list'; {next}"),
+        None => format!("{member} restarts as the only member; see 'regentctl list'; {next}"),
     })
 }
 
@@ -239,7 +244,7 @@ fn missed(what: &str, change: &Change, (before, view): (&ClusterView, &ClusterVi
     let to = change.to.as_deref()?;
     let wanted = find(before, to).ok()?.id;
     (wanted != entry.member)
-        .then(|| format!("the {what} did not end at {to}: {serves} is primary in epoch {}; {why}", entry.epoch.0))
+        .then(|| format!("the {what} did not promote {to}: {serves} is primary in epoch {}; {why}", entry.epoch.0))
 }
 
 /// Until an appointment that is newer than `before` has ended, or the request was given up.
@@ -251,7 +256,7 @@ async fn wait(
 ) -> Result<(ClusterView, HistoryEntry), Failure> {
     let end = Instant::now() + limit;
     let mut under_way = false;
-    let mut last = String::from("nothing was seen");
+    let mut last = String::from("no status received");
     while Instant::now() < end {
         // Members may be unreachable for a moment while roles change.
         if let Ok(view) = client.cluster().await {
@@ -260,10 +265,10 @@ async fn wait(
             match newest {
                 Some(entry) if entry.outcome == Outcome::Served => return Ok((view.clone(), entry.clone())),
                 Some(entry) if entry.outcome == Outcome::GivenUp => {
-                    return Err(Failure::Refused(format!("the {what} was given up: {}", reason(entry, &view))));
+                    return Err(Failure::Refused(format!("the {what} was aborted: {}", reason(entry, &view))));
                 }
                 None if under_way && view.switchover.is_none() => {
-                    return Err(Failure::Refused(format!("the {what} was given up: {}", view.status)));
+                    return Err(Failure::Refused(format!("the {what} was aborted: {}", view.status)));
                 }
                 // A failed appointment is followed by another one.
                 Some(_) | None => under_way |= view.switchover.is_some(),
@@ -272,7 +277,7 @@ async fn wait(
         }
         sleep(LOOK).await;
     }
-    Err(Failure::Unknown(format!("the {what} has not ended within {limit:?}: {last}: follow it with 'regentctl watch'")))
+    Err(Failure::Unknown(format!("the {what} did not finish within {limit:?}: {last}: follow it with 'regentctl watch'")))
 }
 
 /// Why it ended so; what the coordinator does now, where an older agent told no reason.
@@ -305,13 +310,13 @@ pub(crate) fn confirm(yes: bool, question: &str) -> Result<(), Failure> {
     }
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
-        return Err(Failure::Usage("nobody can be asked here: pass --yes".to_owned()));
+        return Err(Failure::Usage("cannot prompt for confirmation: pass --yes".to_owned()));
     }
     eprint!("{question} [y/N] ");
     let mut line = String::new();
     let asked = std::io::stderr().flush().and_then(|()| stdin.read_line(&mut line));
     match asked {
         Ok(_) if matches!(line.trim(), "y" | "Y" | "yes") => Ok(()),
-        _ => Err(Failure::Usage("not done: you said no".to_owned())),
+        _ => Err(Failure::Usage("cancelled at the prompt".to_owned())),
     }
 }

@@ -68,8 +68,9 @@ impl Client {
     /// Reads JSON.
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
         let value = self.request(Method::GET, path, None).await?;
-        serde_json::from_value(value)
-            .map_err(|error| Failure::Refused(format!("the answer to {path} is not understood: {error}: use the same version")))
+        serde_json::from_value(value).map_err(|error| {
+            Failure::Refused(format!("cannot parse the response to {path}: {error}: use the same version as the agent"))
+        })
     }
 
     /// Asks for a change.
@@ -86,7 +87,7 @@ impl Client {
                 }
                 Ok((status, value)) => return answer(status, value),
                 Err(Silence::Sent(why)) if body.is_some() => {
-                    let why = format!("{}: {why}: outcome unknown, run 'regentctl list' before you ask again", address.authority);
+                    let why = format!("{}: {why}: outcome unknown, run 'regentctl list' before you retry", address.authority);
                     return Err(Failure::Unknown(why));
                 }
                 Err(Silence::Refused(why)) => return Err(Failure::Denied(format!("{}: {why}", address.authority))),
@@ -142,7 +143,7 @@ impl Client {
         let request = Request { method: method.clone(), path, token: token.map(String::as_str), body };
         let sent = timeout(limit, stream.send(&address.authority, request)).await;
         let reply = sent.map_err(|_| Silence::Sent(format!("no answer within {limit:?}")))?.map_err(|error| silence(&error))?;
-        let value = reply.json().map_err(|_| Silence::Sent("the answer is no JSON: is this a Regent API port?".to_owned()))?;
+        let value = reply.json().map_err(|_| Silence::Sent("the response is not JSON: is this a Regent API port?".to_owned()))?;
         Ok((reply.status, value))
     }
 
@@ -150,7 +151,7 @@ impl Client {
         let mut tls = None;
         if let Some(config) = self.connection.tls.clone().filter(|_| address.tls) {
             let name = self.connection.server_name.clone().unwrap_or_else(|| address.host().to_owned());
-            let name = ServerName::try_from(name.clone()).map_err(|_| format!("'{name}' is no name for a certificate"))?;
+            let name = ServerName::try_from(name.clone()).map_err(|_| format!("'{name}' is not a valid TLS server name"))?;
             tls = Some((config.into(), name));
         }
         regent_client::Connection::open(way, tls).await.map_err(|error| error.to_string())

@@ -69,9 +69,9 @@ impl Connection {
         let file = path.as_deref().map(File::read).transpose()?.unwrap_or_default();
         let from_file = path.as_ref().map_or(String::new(), |path| format!(" (file {})", path.display()));
         let (texts, origin) = match (args.address.is_empty(), file.addresses.is_empty()) {
-            (false, _) => (args.address.clone(), format!("asked by --address or REGENTCTL_ADDRESS{from_file}")),
-            (true, false) => (file.addresses.clone(), format!("asked by {}", path.unwrap_or_default().display())),
-            (true, true) => (vec![LOCAL.to_owned()], format!("asked by default{from_file}")),
+            (false, _) => (args.address.clone(), format!("address from --address or REGENTCTL_ADDRESS{from_file}")),
+            (true, false) => (file.addresses.clone(), format!("address from {}", path.unwrap_or_default().display())),
+            (true, true) => (vec![LOCAL.to_owned()], format!("default address{from_file}")),
         };
         let ca = args.ca.clone().or(file.ca);
         let identity = args.cert.clone().zip(args.key.clone()).or_else(|| file.cert.zip(file.key));
@@ -127,25 +127,25 @@ fn in_pod() -> Option<Arc<ClientConfig>> {
 
 fn read_tokens(path: &Path) -> Result<Vec<String>, Failure> {
     let text = std::fs::read_to_string(path)
-        .map_err(|error| Failure::Usage(format!("read the token file {}: {error}", path.display())))?;
+        .map_err(|error| Failure::Usage(format!("cannot read the token file {}: {error}", path.display())))?;
     Ok(text.lines().map(|line| line.trim().to_owned()).filter(|line| !line.is_empty()).collect())
 }
 
 fn tls_config(ca: &Path, identity: Option<&(PathBuf, PathBuf)>) -> Result<ClientConfig, Failure> {
     let wrong = |what: &str, path: &Path, error: &dyn std::fmt::Display| {
-        Failure::Usage(format!("read the {what} {}: {error}", path.display()))
+        Failure::Usage(format!("cannot read the {what} {}: {error}", path.display()))
     };
     let certificates = |what: &str, path: &Path| -> Result<Vec<CertificateDer<'static>>, Failure> {
         let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
         read.map_err(|error| wrong(what, path, &error))
     };
     let mut roots = RootCertStore::empty();
-    for certificate in certificates("certificates to trust", ca)? {
-        roots.add(certificate).map_err(|error| wrong("certificates to trust", ca, &error))?;
+    for certificate in certificates("CA certificates", ca)? {
+        roots.add(certificate).map_err(|error| wrong("CA certificates", ca, &error))?;
     }
     let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
-        .map_err(|error| Failure::Usage(format!("set up TLS: {error}")))?
+        .map_err(|error| Failure::Usage(format!("cannot set up TLS: {error}")))?
         .with_root_certificates(roots);
     let Some((cert, key_path)) = identity else { return Ok(builder.with_no_client_auth()) };
     let key = PrivateKeyDer::from_pem_file(key_path).map_err(|error| wrong("key", key_path, &error))?;
@@ -167,7 +167,7 @@ impl Address {
         };
         let port = authority.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
         if port.is_none_or(|(host, _)| host.is_empty()) {
-            return Err(Failure::Usage(format!("'{text}' is no address: write host:port, the API port is usually 8008")));
+            return Err(Failure::Usage(format!("'{text}' is not an address: write host:port, the API port is usually 8008")));
         }
         if tls && !have_ca {
             return Err(Failure::Usage(format!("'{text}' needs TLS: pass --cacert with the CA to trust, ca.pem of the cluster")));
@@ -191,7 +191,8 @@ impl Address {
 
 impl File {
     fn read(path: &Path) -> Result<Self, Failure> {
-        let text = std::fs::read_to_string(path).map_err(|error| Failure::Usage(format!("read {}: {error}", path.display())))?;
-        serde_saphyr::from_str(&text).map_err(|error| Failure::Usage(format!("read {}: {error}", path.display())))
+        let text =
+            std::fs::read_to_string(path).map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))?;
+        serde_saphyr::from_str(&text).map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))
     }
 }

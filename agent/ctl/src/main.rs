@@ -66,7 +66,7 @@ fn main() -> ExitCode {
     let result = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::Usage(format!("start the runtime: {error}")))
+        .map_err(|error| Failure::Usage(format!("cannot start the runtime: {error}")))
         .and_then(|runtime| runtime.block_on(until_ended(run(args, Client::new(connection)))));
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -92,7 +92,7 @@ async fn until_ended(doing: impl Future<Output = Result<(), Failure>>) -> Result
     };
     tokio::select! {
         result = doing => result,
-        () = ended => Err(Failure::Unknown("ended by a signal".to_owned())),
+        () = ended => Err(Failure::Unknown("interrupted by a signal".to_owned())),
     }
 }
 
@@ -104,7 +104,7 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
             let backups = if output == Output::Table { backup::line(&client).await } else { None };
             print(output, &view, || tables::cluster(&view) + &backups.unwrap_or_default())?;
             let serves = !serving || view.phase == Some(Phase::Serving);
-            serves.then_some(()).ok_or_else(|| Failure::Refused(format!("nobody serves: {}", view.status)))
+            serves.then_some(()).ok_or_else(|| Failure::Refused(format!("no writable primary: {}", view.status)))
         }
         Command::History => {
             let view = client.cluster().await?;
@@ -140,7 +140,9 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
 fn print(output: Output, value: &impl serde::Serialize, table: impl FnOnce() -> String) -> Result<(), Failure> {
     let text = match output {
         Output::Table => table(),
-        Output::Json => serde_json::to_string_pretty(value).map_err(|error| Failure::Usage(format!("encode: {error}")))?,
+        Output::Json => {
+            serde_json::to_string_pretty(value).map_err(|error| Failure::Usage(format!("cannot encode the output: {error}")))?
+        }
     };
     let _ = writeln!(std::io::stdout(), "{}", text.trim_end());
     Ok(())

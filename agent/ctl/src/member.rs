@@ -43,11 +43,11 @@ fn hint(view: &ClusterView) -> String {
     let engine = view.engine.map_or("postgres", |engine| engine.as_str());
     let join: Vec<String> = peers(view).iter().map(|address| format!("\"{address}\"")).collect();
     format!(
-        "In the settings file of the new member, beside `directory`, `listen`, `database`, `supervisor` and `tls`:\n\n\
+        "In the configuration file of the new member, besides `directory`, `listen`, `database`, `supervisor` and `tls`:\n\n\
          cluster: {}\nengine: {engine}\nmember: {{ name: NAME, peer: \"HOST:PORT\", api: \"HOST:PORT\", database: \"HOST:PORT\" }}\n\
          join: [{}]\n\n\
          It needs the CA of this cluster: tls: {{ ca: ca.pem, ca_key: ca.key }}, or a certificate for id {} made with `regent certs`.\n\
-         Then start it: it is taken in, copies the data and becomes a voter. Watch it with `regentctl member list`.",
+         Then start it: it joins, clones the data and becomes a voter. Watch it with `regentctl member list`.",
         view.name,
         join.join(", "),
         // An older agent does not tell.
@@ -85,7 +85,7 @@ impl Removal<'_> {
             let plan = client.change(Method::DELETE, &path, &json!({})).await?;
             return crate::print(output, &plan, || plan["message"].as_str().unwrap_or("it would be removed").to_owned());
         }
-        confirm(self.yes, &format!("Remove {name} ({id}) from {} for good? It stops its server.", view.name))?;
+        confirm(self.yes, &format!("Remove {name} ({id}) from {} permanently? Its server will stop.", view.name))?;
         let value = client.change(Method::DELETE, &path, &json!({})).await?;
         let end = Instant::now() + self.wait;
         let mut status = String::new();
@@ -104,6 +104,6 @@ impl Removal<'_> {
             }
             sleep(LOOK).await;
         }
-        Err(Failure::Unknown(format!("{name} ({id}) is not removed within {:?}: {status}: see 'regentctl list'", self.wait)))
+        Err(Failure::Unknown(format!("{name} ({id}) was not removed within {:?}: {status}: see 'regentctl list'", self.wait)))
     }
 }

@@ -28,13 +28,13 @@ pub(crate) async fn rotate(client: &Client, wish: &NewPasswords, output: Output)
     let waits =
         view.members.iter().flat_map(|member| &member.warnings).find(|words| Reason::PasswordRotationPending.is_in(words));
     if let Some(waits) = waits {
-        return Err(Failure::Refused(format!("the last change has not ended: {waits}")));
+        return Err(Failure::Refused(format!("the last rotation has not finished: {waits}")));
     }
     if wish.dry_run {
-        let words = "would put new passwords before the present ones, which stay good until all members use the new ones";
+        let words = "would add new passwords before the current ones, which stay valid until all members use the new ones";
         return crate::print(output, &json!({ "dry_run": true, "message": words }), || words.to_owned());
     }
-    confirm(wish.yes, &format!("Give Regent's own accounts of {} new passwords? Nobody is interrupted.", view.name))?;
+    confirm(wish.yes, &format!("Rotate the passwords of Regent's own accounts in {}? This causes no downtime.", view.name))?;
     if wish.secret {
         let mut secret = Secret::read()?;
         for name in ["admin", "replication"] {
@@ -42,16 +42,18 @@ pub(crate) async fn rotate(client: &Client, wish: &NewPasswords, output: Output)
             secret.set(name, &text);
         }
         eprintln!(
-            "regentctl: the kubelets bring the new passwords to the members within two minutes; 'regentctl list' shows what they wait for"
+            "regentctl: the kubelets deliver the new passwords to the members within two minutes; 'regentctl list' shows the \
+             progress"
         );
         return secret.write();
     }
     for file in &wish.file {
-        let failed = |error| Failure::Usage(format!("renew {}: {error}", file.display()));
+        let failed = |error| Failure::Usage(format!("cannot renew {}: {error}", file.display()));
         let text = fs::read_to_string(file).map_err(failed)?;
         replace(file, &renewed(&text)).map_err(failed)?;
     }
-    let words = "copy the files to all members, in any order: once all have them, the accounts change; 'regentctl list' shows what they wait for";
+    let words = "copy the files to all members, in any order: the passwords change once all have them; 'regentctl list' shows the \
+         progress";
     crate::print(output, &json!({ "step": "begun", "message": words }), || words.to_owned())
 }
 

@@ -30,7 +30,7 @@ pub(crate) async fn run(client: &Client, wish: &Restore, output: Output) -> Resu
                 Some(keeps) => Some(keeps),
                 None => maker(&view).and_then(|id| view.members.iter().find(|member| member.id == id)),
             };
-            by.ok_or_else(|| Failure::Refused("there is no member that could restore".to_owned()))?
+            by.ok_or_else(|| Failure::Refused("no member can run a restore".to_owned()))?
         }
         (None, Some(RestoreWish::Done)) => return done(client, &view, wish, output).await,
         (None, _) => who_has(client, &view, to.as_ref()).await?,
@@ -59,9 +59,9 @@ pub(crate) async fn run(client: &Client, wish: &Restore, output: Output) -> Resu
         }
     }
     let question = match to {
-        RestoreWish::Done => format!("Remove what {} has kept of the time before the restore?", by.name),
-        RestoreWish::Undo => "Take the restore back? What was written since is lost.".to_owned(),
-        _ => format!("Restore {} so? What was written since is kept on {} until --done.", view.name, by.name),
+        RestoreWish::Done => format!("Delete the pre-restore data on {}?", by.name),
+        RestoreWish::Undo => "Undo the restore? Writes made since then will be lost.".to_owned(),
+        _ => format!("Restore {} to this target? Later writes are kept on {} until --done.", view.name, by.name),
     };
     confirm(wish.yes, &question)?;
     let begun = there.change(Method::POST, "/restore", &wanted).await?;
@@ -71,10 +71,10 @@ pub(crate) async fn run(client: &Client, wish: &Restore, output: Output) -> Resu
     let status = follow(&there, output).await?;
     if output == Output::Table {
         let next = match to {
-            RestoreWish::Undo => "`regentctl restore --done` removes what was taken back",
-            _ => "Look at the data. Good: `regentctl restore --done`. Not good: `regentctl restore --undo`",
+            RestoreWish::Undo => "`regentctl restore --done` deletes the data of the undone restore",
+            _ => "Check the data, then confirm with `regentctl restore --done` or roll back with `regentctl restore --undo`",
         };
-        println!("{} has {} now, and the others copy that. {next}.", view.name, status.wish);
+        println!("{} now has {}, and the replicas are being recloned. {next}.", view.name, status.wish);
     }
     Ok(())
 }
@@ -104,7 +104,7 @@ pub(crate) async fn follow(there: &Client, output: Output) -> Result<RestoreStat
                 (said, doing) = (status.said, status.doing);
             }
             Err(failure) if heard.elapsed() > SILENT => {
-                return Err(Failure::Unknown(format!("{failure}: `regentctl restore --status` tells how it ended")));
+                return Err(Failure::Unknown(format!("{failure}: `regentctl restore --status` shows the result")));
             }
             Err(_) => {}
         }
@@ -125,15 +125,15 @@ async fn who_has<'v>(client: &Client, view: &'v ClusterView, to: Option<&Restore
     }
     let keeper = view.kept_by.and_then(|id| view.members.iter().find(|member| member.id == id));
     let found = if to.is_some() { keeper } else { ended };
-    found.ok_or_else(|| Failure::Refused("nothing is kept of the time before a restore, and none is under way".to_owned()))
+    found.ok_or_else(|| Failure::Refused("there are no pre-restore data, and no restore is in progress".to_owned()))
 }
 
 /// Each member removes what it keeps.
 async fn done(client: &Client, view: &ClusterView, wish: &Restore, output: Output) -> Result<(), Failure> {
     let Some(first) = keeps(client, view).await else {
-        return Err(Failure::Refused("nothing is kept of the time before a restore".to_owned()));
+        return Err(Failure::Refused("there are no pre-restore data".to_owned()));
     };
-    confirm(wish.yes, &format!("Remove what {} and others have kept of the time before the restore?", first.name))?;
+    confirm(wish.yes, &format!("Delete the pre-restore data on {} and the other members?", first.name))?;
     for member in &view.members {
         let there = client.to(&[&member.api_address]);
         if there.get::<BackupStatus>("/backups").await.is_ok_and(|status| status.kept) {

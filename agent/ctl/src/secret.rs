@@ -28,7 +28,7 @@ impl Secret {
         }
         let mut text = String::new();
         let read = stdin.take(SIZE_MAX).read_to_string(&mut text);
-        read.map_err(|error| Failure::Usage(format!("read the Secret from stdin: {error}")))?;
+        read.map_err(|error| Failure::Usage(format!("cannot read the Secret from stdin: {error}")))?;
         Self::parse(&text)
     }
 
@@ -39,7 +39,7 @@ impl Secret {
     /// As `kubectl` printed it.
     pub(crate) fn of(value: Value) -> Result<Self, Failure> {
         if value["kind"] != "Secret" || !value["data"].is_object() {
-            return Err(Failure::Usage(format!("stdin holds no Secret in JSON: {HOW}")));
+            return Err(Failure::Usage(format!("stdin is not a Secret in JSON: {HOW}")));
         }
         Ok(Self(value))
     }
@@ -48,7 +48,7 @@ impl Secret {
     pub(crate) fn get(&self, name: &str) -> Result<String, Failure> {
         let bytes = self.0["data"][name].as_str().and_then(|text| STANDARD.decode(text).ok());
         let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
-        text.ok_or_else(|| Failure::Usage(format!("this Secret has no '{name}': give that of the cluster, NAME-regent")))
+        text.ok_or_else(|| Failure::Usage(format!("this Secret has no '{name}': pass the cluster's Secret, NAME-regent")))
     }
 
     pub(crate) fn set(&mut self, name: &str, text: &str) {
@@ -59,7 +59,7 @@ impl Secret {
     pub(crate) fn write(&self) -> Result<(), Failure> {
         let mut stdout = std::io::stdout();
         let written = writeln!(stdout, "{}", self.0).and_then(|()| stdout.flush());
-        written.map_err(|error| Failure::Usage(format!("write the Secret: {error}")))
+        written.map_err(|error| Failure::Usage(format!("cannot write the Secret: {error}")))
     }
 }
 

@@ -38,8 +38,9 @@ pub(crate) async fn set(client: &Client, assignments: &[String], dry_run: bool, 
 fn patch(assignments: &[String]) -> Result<Value, Failure> {
     let mut whole = Map::new();
     for assignment in assignments {
-        let wrong =
-            || Failure::Usage(format!("'{assignment}' is no setting: write name=value, 'regentctl config show' lists the names"));
+        let wrong = || {
+            Failure::Usage(format!("'{assignment}' is not a setting: write name=value, 'regentctl config show' lists the names"))
+        };
         let (name, text) = assignment.split_once('=').ok_or_else(wrong)?;
         let value = serde_json::from_str(text).unwrap_or_else(|_| Value::String(text.to_owned()));
         let (folders, last) = name.rsplit_once('.').map_or(("", name), |(folders, last)| (folders, last));

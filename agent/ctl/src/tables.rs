@@ -24,7 +24,7 @@ pub(crate) fn cluster(view: &ClusterView) -> String {
 /// While the CA is changed.
 fn authorities(view: &ClusterView) -> &'static str {
     let two = view.members.iter().filter_map(|member| member.certificate.as_ref()).any(|has| has.believes.len() > 1);
-    if two { "members believe two CAs: 'regentctl certs' shows who is how far with the new one\n" } else { "" }
+    if two { "members trust two CAs: 'regentctl certs' shows the progress of the rotation\n" } else { "" }
 }
 
 /// What a person should mend though all works, a line each.
@@ -39,16 +39,16 @@ fn warnings(view: &ClusterView) -> String {
 pub(crate) fn headline(view: &ClusterView) -> String {
     let engine = view.engine.map_or("not created", EngineKind::as_str);
     let phase = match &view.phase {
-        None => "no primary was ever appointed".to_owned(),
+        None => "no primary yet".to_owned(),
         Some(Phase::Appointed) => "appointed".to_owned(),
         Some(Phase::Serving) => "serving".to_owned(),
         Some(Phase::Vacated { reason, .. }) => format!("vacated: {reason}"),
     };
     let mode = match view.sync.mode {
         SyncMode::Sync => format!("sync, {} of {} acknowledge", view.sync.required_acks, view.sync.members.len()),
-        SyncMode::Degraded => "DEGRADED: writes wait for nobody".to_owned(),
+        SyncMode::Degraded => "DEGRADED: commits wait for no replica".to_owned(),
         SyncMode::Async => "async".to_owned(),
-        SyncMode::Outside => "a server outside takes the writes".to_owned(),
+        SyncMode::Outside => "the source server is the primary".to_owned(),
     };
     let leader = view.leader.map_or_else(|| "NONE".to_owned(), |leader| name(view, leader));
     let mut line = format!("{}  {engine}  epoch {}, {phase}  {mode}  raft leader {leader}", view.name, view.epoch.0);
@@ -103,7 +103,7 @@ pub(crate) fn milliseconds(ms: f64) -> String {
 
 /// Name of a member, its id where it is not known any more.
 pub(crate) fn name(view: &ClusterView, id: MemberId) -> String {
-    let unknown = || if id.is_outside() { "the server outside".to_owned() } else { id.to_string() };
+    let unknown = || if id.is_outside() { "the source server".to_owned() } else { id.to_string() };
     view.members.iter().find(|member| member.id == id).map_or_else(unknown, |member| member.name.clone())
 }
 
@@ -130,10 +130,10 @@ pub(crate) fn members(view: &ClusterView) -> String {
 
 /// Who shows which certificate, and whom it believes.
 pub(crate) fn certificates(view: &ClusterView) -> String {
-    let mut table = start(&["MEMBER", "GOOD UNTIL", "CA", "BELIEVES"]);
+    let mut table = start(&["MEMBER", "EXPIRES", "CA", "BELIEVES"]);
     for member in &view.members {
         let Some(certificate) = &member.certificate else {
-            table.add_row([member.name.as_str(), "", "", "its agent does not tell: it is silent, or of an older release"]);
+            table.add_row([member.name.as_str(), "", "", "unknown: its agent is unreachable or of an older release"]);
             continue;
         };
         let ends = i64::try_from(certificate.ends).ok().and_then(|ends| jiff::Timestamp::from_second(ends).ok());
@@ -146,7 +146,7 @@ pub(crate) fn certificates(view: &ClusterView) -> String {
 
 /// All backups, oldest first.
 pub(crate) fn bases(status: &BackupStatus) -> String {
-    let mut table = start(&["BACKUP", "TIME", "BY", "SIZE", "STORED", "TRIED OUT", "HISTORY"]);
+    let mut table = start(&["BACKUP", "TIME", "BY", "SIZE", "STORED", "VERIFIED", "HISTORY"]);
     for base in &status.bases {
         let at = i64::try_from(base.at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
         table.add_row([
@@ -164,10 +164,10 @@ pub(crate) fn bases(status: &BackupStatus) -> String {
 
 /// How replicas stand against the primary.
 pub(crate) fn verify<'a>(members: impl Iterator<Item = &'a MemberView>) -> String {
-    let mut table = start(&["MEMBER", "PROVEN EQUAL", "PRESENT PASS", "REMARKS"]);
+    let mut table = start(&["MEMBER", "LAST MATCH", "CURRENT PASS", "REMARKS"]);
     for member in members {
         let Some(verify) = &member.verify else {
-            table.add_row([member.name.as_str(), "", "", "its agent does not tell: it is silent, or of an older release"]);
+            table.add_row([member.name.as_str(), "", "", "unknown: its agent is unreachable or of an older release"]);
             continue;
         };
         let at = verify.proven_at_ms.and_then(|ms| jiff::Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok());

@@ -51,7 +51,7 @@ impl Tunnels {
     pub(crate) fn find(place: &Place) -> Result<Arc<Self>, Failure> {
         let selector = match &place.database {
             Some(name) if is_name(name) => format!("{CLUSTER}={name}"),
-            Some(name) => return Err(Failure::Usage(format!("'{name}' is no name of a database"))),
+            Some(name) => return Err(Failure::Usage(format!("'{name}' is not a valid database name"))),
             None => CLUSTER.to_owned(),
         };
         let found = json(&place.options, &["get", "pods", "-l", &selector])?;
@@ -64,18 +64,18 @@ impl Tunnels {
             ([one], _) => one.clone(),
             ([], Some(name)) => {
                 return Err(Failure::Unreachable(format!(
-                    "{name} has no pods here: is it another namespace (-n), or does it sleep?"
+                    "{name} has no pods here: is it in another namespace (-n), or sleeping?"
                 )));
             }
             ([], None) => return Err(Failure::Unreachable("no database has pods here: name its namespace with -n".to_owned())),
-            (several, _) => return Err(Failure::Usage(format!("say which database: {}", several.join(", ")))),
+            (several, _) => return Err(Failure::Usage(format!("specify a database: {}", several.join(", ")))),
         };
         let runs = |pod: &&&Value| pod["status"]["phase"] == "Running" && pod["metadata"]["deletionTimestamp"].is_null();
         let mut names: Vec<String> =
             pods.iter().filter(runs).filter_map(|pod| pod["metadata"]["name"].as_str().map(str::to_owned)).collect();
         names.sort();
         if names.is_empty() {
-            return Err(Failure::Unreachable(format!("no pod of {cluster} runs: kubectl get pods -l {CLUSTER}={cluster}")));
+            return Err(Failure::Unreachable(format!("no pod of {cluster} is running: kubectl get pods -l {CLUSTER}={cluster}")));
         }
         let options = place.options.clone();
         Ok(Arc::new(Self { options, cluster, pods: names, open: Mutex::default(), tokens: OnceCell::new() }))
@@ -138,7 +138,8 @@ fn json(options: &[String], words: &[&str]) -> Result<Value, Failure> {
         let denied = said.contains("Forbidden") || said.contains("Unauthorized");
         return Err(if denied { Failure::Denied(said) } else { Failure::Unreachable(said) });
     }
-    serde_json::from_slice(&output.stdout).map_err(|error| Failure::Unreachable(format!("read what kubectl printed: {error}")))
+    serde_json::from_slice(&output.stdout)
+        .map_err(|error| Failure::Unreachable(format!("cannot read the output of kubectl: {error}")))
 }
 
 // === impl Tunnel ===
@@ -162,7 +163,8 @@ impl Tunnel {
             });
         }
         let mut tunnel = Self { child, address: String::new() };
-        let line = timeout(KUBECTL, told).await.map_err(|_| format!("kubectl port-forward says nothing within {KUBECTL:?}"))?;
+        let line =
+            timeout(KUBECTL, told).await.map_err(|_| format!("kubectl port-forward printed nothing within {KUBECTL:?}"))?;
         let address = line.ok().flatten().and_then(|line| Some(line.strip_prefix(LISTENS)?.split(' ').next()?.to_owned()));
         match address {
             Some(address) => tunnel.address = address,

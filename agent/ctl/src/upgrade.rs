@@ -17,7 +17,7 @@ pub(crate) async fn run(client: &Client, wish: &Upgrade, output: Output) -> Resu
         Some(member) => crate::member::find(&view, member)?,
         None => {
             let by = maker(&view).and_then(|id| view.members.iter().find(|member| member.id == id));
-            by.ok_or_else(|| Failure::Refused("there is no member that could do it".to_owned()))?
+            by.ok_or_else(|| Failure::Refused("no member can run the upgrade".to_owned()))?
         }
     };
     let there = client.to(&[&by.api_address]);
@@ -30,7 +30,7 @@ pub(crate) async fn run(client: &Client, wish: &Upgrade, output: Output) -> Resu
         println!("{}", plan_of(&plan));
     }
     if !wish.rehearse {
-        let question = format!("Upgrade {} on {} now? Nobody can write meanwhile.", view.name, by.name);
+        let question = format!("Upgrade {} on {} now? Writes are unavailable meanwhile.", view.name, by.name);
         confirm(wish.yes, &question)?;
     }
     let begun = there.change(Method::POST, "/restore", &json!({ "to": to })).await?;
@@ -40,8 +40,8 @@ pub(crate) async fn run(client: &Client, wish: &Upgrade, output: Output) -> Resu
     let status = follow(&there, output).await?;
     if output == Output::Table && !wish.rehearse {
         println!(
-            "{} has {} now, and the others copy that. In each database: ANALYZE. Look at the data. Good: `regentctl restore --done`. Not good: \
-             `regentctl restore --undo`",
+            "{} now has {}, and the replicas are being recloned. Run ANALYZE in each database. Check the data, then confirm \
+             with `regentctl restore --done` or roll back with `regentctl restore --undo`",
             view.name, status.wish
         );
     }

@@ -79,7 +79,9 @@ async fn ended(client: &Client, before: &ClusterView, only: Option<MemberId>, li
             }
         }
         if Instant::now() >= end {
-            return Err(Failure::Unknown(format!("not compared within {limit:?}: it goes on, see 'regentctl verify'")));
+            return Err(Failure::Unknown(format!(
+                "the check did not finish within {limit:?} and continues: see 'regentctl verify'"
+            )));
         }
         sleep(LOOK).await;
     }

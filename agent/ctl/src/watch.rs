@@ -64,7 +64,7 @@ fn refresh(look: &Result<ClusterView, Failure>, interval: Duration) -> std::io::
     };
     let mut out = std::io::stdout().lock();
     // Home, each line cleared to its end, the rest of the screen cleared: no flicker.
-    write!(out, "\x1b[H{}\x1b[K\n\x1b[Kevery {interval:?}, q ends\x1b[J", text.trim_end().replace('\n', "\x1b[K\n"))?;
+    write!(out, "\x1b[H{}\x1b[K\n\x1b[Kevery {interval:?}, q quits\x1b[J", text.trim_end().replace('\n', "\x1b[K\n"))?;
     out.flush()
 }
 

@@ -28,5 +28,5 @@ fn an_unknown_word_is_a_wrong_usage_and_a_cluster_without_a_primary_has_no_backu
     };
     let asked = regentctl(&["--address", &api.address().to_string(), "backup", "status"]);
     let said = String::from_utf8_lossy(&asked.stderr).into_owned();
-    assert!(asked.status.code() == Some(1) && said.contains("nobody serves"), "{said}");
+    assert!(asked.status.code() == Some(1) && said.contains("no writable primary"), "{said}");
 }

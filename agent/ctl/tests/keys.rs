@@ -80,7 +80,7 @@ fn a_secret_gets_a_new_ca_in_two_steps_and_new_passwords_before_the_old_ones() {
     let early = pass(&address, &["certs", "rotate"], &both);
     let said = String::from_utf8_lossy(&early.stderr).into_owned();
     assert_eq!((early.status.code(), early.stdout.len()), (Some(1), 0), "{said}");
-    assert!(said.contains(&format!("db-2 shows a certificate of CA {}, not of {new}", old[0])), "{said}");
+    assert!(said.contains(&format!("db-2 presents a certificate of CA {}, not of {new}", old[0])), "{said}");
 
     members_have(&fake, &[new.clone(), old[0].clone()]);
     assert_eq!(keys(&changed(&pass(&address, &["certs", "rotate"], &both))), [new]);

@@ -126,7 +126,7 @@ fn a_script_learns_by_the_exit_code_whether_a_primary_serves() {
     bench.fake.with(|world| world.cluster.phase = None);
     let listed = bench.run(&["list", "--serving"]);
     assert_eq!(listed.status.code(), Some(1), "{}", err(&listed));
-    assert!(out(&listed).contains("db-1") && err(&listed).contains("nobody serves"), "{}", err(&listed));
+    assert!(out(&listed).contains("db-1") && err(&listed).contains("no writable primary"), "{}", err(&listed));
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn on_a_terminal_it_says_once_whom_it_asks() {
         terminal.args(["--quiet", "--return", "--command", &line, "/dev/null"]).env("HOME", bench.directory.path());
         out(&terminal.stdin(Stdio::null()).output().expect("script, of util-linux"))
     };
-    let told = format!("regentctl: {}, asked by --address", bench.address);
+    let told = format!("regentctl: {}, address from --address", bench.address);
     let listed = on_terminal("list");
     assert!(listed.contains("db-1") && listed.matches(&told).count() == 1, "{listed}");
     assert!(!on_terminal("list --output json").contains("regentctl:"), "JSON stays JSON");
@@ -161,7 +161,7 @@ fn without_an_answer_it_says_whom_it_asked_and_where_that_came_from() {
     let (_silent, dead) = nobody();
     let failed = run(home.path(), &["-a", &dead, "list"]);
     assert_eq!(failed.status.code(), Some(3));
-    assert!(err(&failed).contains(&dead) && err(&failed).contains("asked by --address"), "{}", err(&failed));
+    assert!(err(&failed).contains(&dead) && err(&failed).contains("address from --address"), "{}", err(&failed));
     let file = home.path().join(".config/regent/ctl.yaml");
     std::fs::create_dir_all(file.parent().expect("a parent")).expect("made");
     std::fs::write(&file, format!("addresses: ['{dead}']\n")).expect("written");
@@ -235,7 +235,7 @@ fn a_switchover_that_ends_at_another_member_is_no_success() {
     bench.fake.with(|world| world.elsewhere = Some(MemberId(3)));
     let done = bench.run(&["switchover", "--to", "db-2", "--yes"]);
     assert_eq!((done.status.code(), out(&done).as_str()), (Some(1), ""), "{}", err(&done));
-    assert!(err(&done).contains("did not end at db-2: db-3 is primary in epoch 8"), "{}", err(&done));
+    assert!(err(&done).contains("did not promote db-2: db-3 is primary in epoch 8"), "{}", err(&done));
     let json = bench.run(&["switchover", "--to", "db-1", "--yes", "--output", "json"]);
     assert!(json.status.code() == Some(1) && out(&json).contains("\"member\": 3"), "programs see who it is: {}", out(&json));
 }
@@ -254,7 +254,7 @@ fn a_switchover_that_was_given_up_says_why_and_so_does_the_history() {
     bench.fake.with(|world| world.give_up = true);
     let done = bench.run(&["switchover", "--to", "db-2", "--yes"]);
     assert_eq!(done.status.code(), Some(1), "{}", out(&done));
-    assert!(err(&done).contains("given up: m1 refused: a long transaction"), "{}", err(&done));
+    assert!(err(&done).contains("aborted: m1 refused: a long transaction"), "{}", err(&done));
     let history = out(&bench.run(&["history"]));
     assert!(history.contains("given_up") && history.contains("m1 refused: a long transaction"), "{history}");
 }
@@ -487,7 +487,7 @@ fn a_new_password_is_in_its_file_before_anybody_hears_of_it_and_the_old_one_has_
     let address = bench.address.to_string();
     bench.fake.with(|world| world.cluster.members[0].api_address = address);
     let said = out(&bench.run(&arguments));
-    assert!(said.contains("Log in as app") && said.contains("good until 2027-01-16T08:00:00Z"), "{said}");
+    assert!(said.contains("Log in as app") && said.contains("valid until 2027-01-16T08:00:00Z"), "{said}");
     assert_eq!(std::fs::read_to_string(&file).expect("as it was"), written);
     let actions = bench.fake.with(|world| world.actions.clone());
     let Some(regent_api::Action::Renew(wish)) = actions.last() else { panic!("{actions:?}") };

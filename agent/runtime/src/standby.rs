@@ -102,7 +102,7 @@ impl Standby {
             site.ask_servers().await;
             site.scout(mine.unwrap_or(0), known.has_ca()).await;
             if let Err(error) = known.meet(&*self.engine) {
-                tracing::debug!(%error, "Nobody connects to the other site's servers yet");
+                tracing::debug!(%error, "Cannot set up connections to the other site's servers yet");
             }
             let address = known.address();
             if !address.is_empty() && led != address && state.names(MemberId::OUTSIDE, state.epoch) {
@@ -124,7 +124,7 @@ impl Standby {
 
     /// The server that takes the writes.
     fn outside(&self) -> Result<Arc<dyn ExternalServer>, EngineError> {
-        let nobody = || EngineError::new("find the server outside", Fault::Refused, "the settings name none");
+        let nobody = || EngineError::new("find the source server", Fault::Refused, "none is configured");
         let place = self.shared.outside.as_ref().ok_or_else(nobody)?.reach(&*self.engine)?;
         let address = format!("{}:{}", place.host, place.port);
         let mut slot = self.outside.write().unwrap_or_else(PoisonError::into_inner);

@@ -31,23 +31,20 @@ impl BackupMetrics {
     pub fn register(registry: &Registry) -> Result<Self, Error> {
         let optional = |name: &str, help: &str| gauges(registry, name, help, &[]);
         Ok(Self {
-            told: optional("regent_backup_told_timestamp_seconds", "When the archive process last told how the backups are.")?,
-            restorable: optional(
-                "regent_backup_restorable_timestamp_seconds",
-                "The newest instant to which the database can be brought; 0: none.",
-            )?,
-            base: optional("regent_backup_base_timestamp_seconds", "When the newest base was made; 0: never.")?,
+            told: optional("regent_backup_told_timestamp_seconds", "Time of the archiver's last status report.")?,
+            restorable: optional("regent_backup_restorable_timestamp_seconds", "Latest restorable point in time; 0: none.")?,
+            base: optional("regent_backup_base_timestamp_seconds", "Time of the newest base backup; 0: never.")?,
             verified: optional(
                 "regent_backup_verified_timestamp_seconds",
-                "When the newest base was made that was started and written to after it had been stored; 0: never.",
+                "Time of the newest base backup that passed a start and write test after upload; 0: never.",
             )?,
-            gaps: optional("regent_backup_gaps", "Gaps between the instants that can be had, within keep.days.")?,
-            bytes: optional("regent_backup_stored_bytes", "What all backups take in the store.")?,
-            made: optional("regent_backup_made_ratio", "Share of the bases planned within keep.days that were made.")?,
+            gaps: optional("regent_backup_gaps", "Gaps in the recovery window, within keep.days.")?,
+            bytes: optional("regent_backup_stored_bytes", "Size of all backups in the repository.")?,
+            made: optional("regent_backup_made_ratio", "Share of the base backups scheduled within keep.days that were taken.")?,
             drill_at: optional("regent_backup_drill_timestamp_seconds", "When the last restore drill ended; 0: never.")?,
             drill_failed: optional("regent_backup_drill_failed", "1 if the last restore drill, or a later restore, failed.")?,
             drill_duration: optional("regent_backup_drill_duration_seconds", "How long the restore of the last drill took.")?,
-            requests: counters(registry, "regent_backup_requests_total", "What was asked of the store.", &["kind"])?,
+            requests: counters(registry, "Requests to the backup repository.", "What was asked of the store.", &["kind"])?,
         })
     }
 

@@ -19,7 +19,7 @@ impl CertificateMetrics {
     /// # Errors
     /// When the name is registered already.
     pub fn register(registry: &Registry) -> Result<Self, Error> {
-        let help = "When the member's certificate or its CA ends, Unix time.";
+        let help = "Expiry of the member's certificate or its CA, Unix time.";
         Ok(Self { ends: int_gauge(registry, "regent_certificate_expiry_timestamp_seconds", help)? })
     }
 

@@ -35,19 +35,19 @@ impl DatabaseMetrics {
         let optional = |name: &str, help: &str| gauges(registry, name, help, &[]);
         let counted = |name: &str, help: &str| counter(registry, name, help);
         Ok(Self {
-            connections: optional("regent_db_connections", "Sessions of clients at the server.")?,
-            connections_max: optional("regent_db_connections_max", "How many sessions there may be.")?,
+            connections: optional("regent_db_connections", "Client sessions on the server.")?,
+            connections_max: optional("regent_db_connections_max", "Maximum number of sessions.")?,
             transactions: counted("regent_db_transactions_total", "Transactions that have ended.")?,
             oldest_transaction: optional("regent_db_oldest_transaction_seconds", "Age of the oldest open transaction.")?,
-            longest_statement: optional("regent_db_longest_statement_seconds", "How long the longest statement runs already.")?,
+            longest_statement: optional("regent_db_longest_statement_seconds", "Duration of the longest running statement.")?,
             waiting: optional("regent_db_waiting_sessions", "Sessions that wait for a lock.")?,
             cache_hits: counted("regent_db_cache_hits_total", "Pages that were found in the server's cache.")?,
-            cache_misses: counted("regent_db_cache_misses_total", "Pages that were not.")?,
+            cache_misses: counted("Pages that were not found in the server's cache.", "Pages that were not.")?,
             temporary: counted("regent_db_temporary_files_total", "Temporary files or tables that were written to disk.")?,
             id_age: optional("regent_db_transaction_id_age", "PostgreSQL: transactions since the oldest row was frozen.")?,
-            size: gauges(registry, "regent_db_size_bytes", "What a database takes on disk.", &["database"])?,
+            size: gauges(registry, "regent_db_size_bytes", "Size of a database on disk.", &["database"])?,
             volume_size: optional("regent_volume_size_bytes", "Size of the volume with the data.")?,
-            volume_free: optional("regent_volume_free_bytes", "What is free of it.")?,
+            volume_free: optional("Free space on the data volume.", "What is free of it.")?,
         })
     }
 

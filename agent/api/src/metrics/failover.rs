@@ -65,8 +65,8 @@ impl FailoverMetrics {
     /// When one of the names is registered already.
     pub fn register(registry: &Registry) -> Result<Self, Error> {
         let metrics = Self {
-            failovers: counters(registry, "regent_failovers_total", "Unplanned appointments.", &["reason", "result"])?,
-            switchovers: counters(registry, "regent_switchovers_total", "Switchovers that were asked for.", &["result"])?,
+            failovers: counters(registry, "regent_failovers_total", "Unplanned promotions.", &["reason", "result"])?,
+            switchovers: counters(registry, "regent_switchovers_total", "Requested switchovers.", &["result"])?,
             phase: histograms(registry, "regent_failover_phase_seconds", "Time of each phase of a failover.", "phase", PHASES)?,
             outage: add(registry, Counter::new("regent_write_outage_seconds_total", "Time without writes that has ended.")?)?,
             last_timestamp: gauge(

@@ -29,7 +29,7 @@ impl PortMetrics {
             refused: counter(
                 registry,
                 "regent_api_connections_refused_total",
-                "Connections closed at once, for all places were taken by requests.",
+                "Connections rejected because all slots were busy with requests.",
             )?,
         })
     }

@@ -22,8 +22,8 @@ impl RejoinMetrics {
     /// When one of the names is registered already.
     pub fn register(registry: &Registry) -> Result<Self, Error> {
         let metrics = Self {
-            rejoins: counters(registry, "regent_rejoin_total", "Returns to the current history.", &["method", "result"])?,
-            duration: histogram(registry, "regent_rejoin_duration_seconds", "Time of a successful return.", COPIES)?,
+            rejoins: counters(registry, "regent_rejoin_total", "Attempts to rejoin the current primary.", &["method", "result"])?,
+            duration: histogram(registry, "Duration of a successful rejoin.", "Time of a successful return.", COPIES)?,
         };
         for method in ["follow", "rewind", "reclone"] {
             metrics.rejoins.with_label_values(&[method, "ok"]);

@@ -27,9 +27,9 @@ impl VerifyMetrics {
         Ok(Self {
             proven: optional(
                 "regent_verify_proven_timestamp_seconds",
-                "When a whole comparison with the primary's data last found no difference; 0: never.",
+                "Time of the last full consistency check that found no difference; 0: never.",
             )?,
-            progress: optional("regent_verify_progress_ratio", "Progress of the present comparison; absent between two.")?,
+            progress: optional("regent_verify_progress_ratio", "Progress of the running consistency check; absent without one.")?,
             differences: optional("regent_verify_differences", "Tables that differ from the primary's.")?,
             unproven: optional("regent_verify_unproven", "Tables that could not be compared, 5 at most.")?,
         })

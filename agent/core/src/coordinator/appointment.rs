@@ -87,7 +87,7 @@ impl Coordinator {
         if let Some(replacement) = self.replacement.as_mut() {
             replacement.stage = Stage::Appointing { id, member };
         }
-        self.log(format!("appointing {member} after {epoch}"));
+        self.log(format!("promoting {member} after {epoch}"));
     }
 
     pub(super) fn proposed(&mut self, now: Clocks, id: u64, applied: Option<Applied>) {
@@ -101,7 +101,7 @@ impl Coordinator {
             Some(Applied::Changed | Applied::Unchanged | Applied::Rejected(Rejection::StaleEpoch { .. })) => {}
             Some(Applied::Rejected(rejection)) => {
                 // Something changed under the evidence: gather it again, under a newer ballot.
-                self.log(format!("the appointment was refused: {rejection}"));
+                self.log(format!("the promotion was rejected: {rejection}"));
                 self.ballot = self.ballot.next();
                 let ballot = self.ballot;
                 if let Some(replacement) = self.replacement.as_mut() {
@@ -112,7 +112,7 @@ impl Coordinator {
                 }
             }
             // Unknown: neither thaw nor grant, until a commit shows in the state or a lost leadership ends this coordinator.
-            None => self.log(format!("the outcome of proposal {id} is not known yet: it is made again")),
+            None => self.log(format!("the outcome of proposal {id} is not known yet: retrying")),
         }
     }
 
@@ -135,7 +135,7 @@ impl Coordinator {
             && replacement.reason == AppointReason::Switchover
             && primary.member == replacement.former
         {
-            self.log("switchover rolled back: the old primary was appointed again".to_owned());
+            self.log("switchover rolled back: the old primary was promoted again".to_owned());
         }
         self.order_followers(now, true);
     }

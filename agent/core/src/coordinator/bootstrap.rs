@@ -24,7 +24,7 @@ impl Coordinator {
             .map(ToString::to_string)
             .collect();
         if !silent.is_empty() {
-            self.status = format!("first start: waits for {}", silent.join(", "));
+            self.status = format!("bootstrap: waiting for {}", silent.join(", "));
             return;
         }
         if self.replacement.is_some() || self.initialise_sent.is_some_and(|at| now.at_least_since(at) < INITIALISE_AGAIN) {
@@ -36,7 +36,7 @@ impl Coordinator {
         match with_data.as_slice() {
             [] => {
                 if let Some(first) = members.first().copied() {
-                    self.status = format!("first start: {first} initialises");
+                    self.status = format!("bootstrap: {first} initialises the database");
                     self.initialise_sent = Some(now);
                     self.out.push_back(Output::Send { to: first, order: Order::Initialise { ballot: self.ballot } });
                 }
@@ -54,13 +54,13 @@ impl Coordinator {
         if known.len() < with_data.len() {
             let silent = reports.iter().filter(|(_, report)| report.position.is_none()).map(|(id, _)| id.to_string());
             let silent = silent.collect::<Vec<_>>().join(", ");
-            self.status = format!("first start: waits for the servers that have data: {silent}");
+            self.status = format!("bootstrap: waiting for the servers that have data: {silent}");
             return;
         }
         let foreign = known.iter().any(|(_, report, _)| report.system_id != known[0].1.system_id);
         let best = known.iter().filter(|_| !foreign).find(|(_, _, mine)| known.iter().all(|(_, _, other)| mine.contains(other)));
         let Some((member, report, position)) = best else {
-            self.status = "first start: members hold data of different histories; empty the wrong ones by hand".to_owned();
+            self.status = "bootstrap: members hold data of different histories; empty the wrong data directories".to_owned();
             return;
         };
         let appointment = Appointment {
@@ -81,7 +81,7 @@ impl Coordinator {
             life: None,
         };
         self.initialise_sent = Some(now);
-        self.log(format!("first start: appointing {member}"));
+        self.log(format!("bootstrap: promoting {member}"));
         self.propose(Command::Appoint(appointment));
     }
 }

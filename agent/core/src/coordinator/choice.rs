@@ -67,10 +67,10 @@ pub fn choose(
     let counted: BTreeSet<MemberId> = state.sync.members.intersection(&answered).copied().collect();
     let required: Vec<&Position> = match state.sync.mode {
         SyncMode::Degraded => {
-            let why = "degraded: only the member that served has everything that was acknowledged";
+            let why = "degraded: only the former primary has all acknowledged writes";
             return Verdict::Refuse(why.to_owned());
         }
-        SyncMode::Outside => return Verdict::Refuse("a server outside takes the writes".to_owned()),
+        SyncMode::Outside => return Verdict::Refuse("the source server is the primary".to_owned()),
         SyncMode::Sync if !enough(state, &answered) => return Verdict::Refuse(too_few(state, &answered, answers)),
         SyncMode::Sync => counted.iter().filter_map(|id| answers.get(id)).map(|answer| &answer.position).collect(),
         // Nobody who holds less overtakes one that is fit in a moment.
@@ -98,7 +98,7 @@ pub fn choose(
 
 fn too_few(state: &ClusterState, answered: &BTreeSet<MemberId>, answers: &BTreeMap<MemberId, Candidate>) -> String {
     let word = |id: &MemberId| match answers.contains_key(id) {
-        true => format!("{id} (its machine has restarted, and may have forgotten what it acknowledged)"),
+        true => format!("{id} (its host rebooted and may have lost acknowledged writes)"),
         false => id.to_string(),
     };
     let missing: Vec<String> = state.sync.members.difference(answered).map(word).collect();
@@ -152,22 +152,22 @@ fn unfit(
         if let Some(floor) = &state.sync.floor
             && !candidate.position.contains(floor)
         {
-            return Some(format!("lacks the floor {floor}"));
+            return Some(format!("has not reached the minimum promotion position {floor}"));
         }
         let floor = state.sync.floor.as_ref().unwrap_or(&candidate.position);
         let lacks = required.iter().any(|other| !candidate.position.contains(&acknowledged(state, other, floor)));
         return lacks.then(|| "lacks transactions that another member holds".to_owned());
     }
     if required.iter().any(|other| !candidate.position.contains(other)) {
-        return Some("lacks what another member holds, which still applies it".to_owned());
+        return Some("lacks transactions that another member is still applying".to_owned());
     }
     let Some(base) = lost_base else {
-        return Some("nobody knows what the old primary held".to_owned());
+        return Some("the last position of the former primary is unknown".to_owned());
     };
     match candidate.position.missing_from(base) {
-        None => Some("is on another history".to_owned()),
+        None => Some("has a diverged history".to_owned()),
         Some(missing) if missing > state.settings.failover.max_lag => {
-            Some(format!("lacks {missing}, more than max_lag {}", state.settings.failover.max_lag))
+            Some(format!("lags by {missing}, more than max_lag {}", state.settings.failover.max_lag))
         }
         Some(_) => None,
     }

@@ -52,7 +52,7 @@ impl Coordinator {
             let refused = replacement.to.and_then(|to| replacement.refused.get(&to)).map(|why| format!(" ({why})"));
             let why = match replacement.to {
                 Some(to) => format!("{to} has not answered{}", refused.unwrap_or_default()),
-                None => "none of the replicas that may be appointed has answered".to_owned(),
+                None => "no replica that is eligible for promotion has answered".to_owned(),
             };
             self.status = format!("forced failover: {why}");
             if waited > FORCED_PATIENCE {
@@ -62,7 +62,7 @@ impl Coordinator {
         };
         if replacement.applies(member) {
             // A promotion that takes too long is ended by a kill, and the work begins anew.
-            self.status = format!("forced failover: {member} still applies what it has received");
+            self.status = format!("forced failover: {member} is still applying received transactions");
             return;
         }
         let position = replacement.answers.get(&member).map(|answered| answered.answer.position.clone());

@@ -19,7 +19,7 @@ impl Replacement {
             && answer.memory.is_whole()
             && !answer.position.contains(before)
         {
-            answer.unfit = Some(Unfit::For(format!("held {before}, and only {} now", answer.position)));
+            answer.unfit = Some(Unfit::For(format!("its position went back from {before} to {}", answer.position)));
             answer.position.clone_from(before);
         }
         self.answers.insert(from, Answered { at: now, is_last_word: true, answer });
@@ -72,7 +72,7 @@ impl Coordinator {
         match answer {
             // What it holds says nothing of what was acknowledged since the restore.
             Some(Answer::Frozen(frozen)) if !replacement.forced && frozen.life.is_some_and(|life| life != self.state.life) => {
-                replacement.refused.insert(from, "its data are those of before a restore".to_owned());
+                replacement.refused.insert(from, "its data predate a restore".to_owned());
             }
             Some(Answer::Frozen(frozen)) if frozen.ballot == ballot && frozen.epoch == replacement.epoch => {
                 replacement.refused.remove(&from);

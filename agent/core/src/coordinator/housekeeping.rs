@@ -33,7 +33,7 @@ impl Coordinator {
         }
         match primary.phase {
             Phase::Appointed => {
-                self.status = format!("{} was appointed in {} and is being promoted", primary.member, primary.epoch);
+                self.status = format!("{} was selected as primary in {} and is being promoted", primary.member, primary.epoch);
                 let waits = self.promote_sent.is_some_and(|at| now.at_least_since(at) < PROMOTE_AGAIN);
                 if !waits {
                     self.send_promote(now, primary.member, primary.epoch, None);
@@ -41,7 +41,10 @@ impl Coordinator {
             }
             Phase::Serving if !self.state.paused => {
                 self.status = match self.state.sync.mode {
-                    SyncMode::Degraded => format!("{} serves alone: acknowledged writes have no second copy", primary.member),
+                    SyncMode::Degraded => format!(
+                        "{} serves without a synchronous replica: acknowledged writes have no second copy",
+                        primary.member
+                    ),
                     _ => format!("{} serves", primary.member),
                 };
                 self.keep_leadership_away(now, primary.member);
@@ -97,7 +100,7 @@ impl Coordinator {
         let others = self.seen.iter().filter(|(id, _)| fit(id)).min_by_key(|(id, seen)| (now.at_least_since(seen.at), **id));
         if let Some(to) = others.map(|(id, _)| *id) {
             self.transfer_sent = Some(now);
-            self.log(format!("handing the leadership to {to}: this member is primary"));
+            self.log(format!("transferring Raft leadership to {to}: this member is primary"));
             self.out.push_back(Output::Transfer { to });
         }
     }
@@ -128,7 +131,7 @@ impl Coordinator {
         let refused = self.switchover_given_up.is_some_and(|at| now.at_least_since(at) < ASK_AGAIN);
         let leaving = !refused && self.fresh_report(now, primary.member).is_some_and(|report| report.leaving);
         let possible = leaving && primary.phase == Phase::Serving && self.switchover_obstacle(now, None).is_none();
-        possible.then(|| (AppointReason::Switchover, format!("{} wants to stop", primary.member)))
+        possible.then(|| (AppointReason::Switchover, format!("{} is shutting down", primary.member)))
     }
 
     /// Why a switchover would not succeed, before anything is changed.
@@ -148,16 +151,14 @@ impl Coordinator {
         }
         if self.state.sync.mode == SyncMode::Degraded {
             // Whoever serves alone holds everything itself: another site may have it, or give it back.
-            let why = "the cluster is degraded: no replica is known to hold everything";
+            let why = "the cluster is degraded: no replica is known to hold all acknowledged writes";
             return (!hands_over).then(|| why.to_owned());
         }
         let forgot = |id: &&MemberId| self.seen.get(id).is_some_and(|seen| !seen.report.memory.is_whole());
         if self.state.sync.mode == SyncMode::Sync
             && let Some(id) = self.state.sync.members.iter().find(forgot)
         {
-            return Some(format!(
-                "the machine of {id} has restarted, and the primary makes good what it may have forgotten: ask again"
-            ));
+            return Some(format!("the host of {id} rebooted and is recovering possibly lost writes from the primary: try again"));
         }
         let fits = |id: MemberId| {
             let info = self.state.members.get(&id)?;
@@ -174,20 +175,18 @@ impl Coordinator {
         match to {
             Some(to) if is_wrong(to) => {
                 let table = self.wrong_table(to).unwrap_or_default();
-                Some(format!(
-                    "the rows of {to} in {table} are known to be wrong: `regentctl reinit {to}` copies it from the primary"
-                ))
+                Some(format!("{to} has incorrect rows in {table}: reclone it with `regentctl reinit {to}`"))
             }
             Some(to) if fits(to).is_some() && late(to) => {
                 let lag_s = self.seen.get(&to).and_then(|seen| seen.report.lag_ms).unwrap_or(0) / 1000;
                 Some(format!("{to} is {lag_s} s behind in applying, and writes would wait until it has caught up"))
             }
             Some(to) if fits(to).is_none() => {
-                Some(format!("{to} is not a healthy replica of the sync set that may be appointed"))
+                Some(format!("{to} is not a healthy replica of the sync set that is eligible for promotion"))
             }
             None => {
                 let good = |id: MemberId| id != primary.member && fits(id).is_some() && !late(id) && !is_wrong(id);
-                let nobody = || "no healthy replica of the sync set that has caught up may be appointed".to_owned();
+                let nobody = || "no healthy replica of the sync set is caught up and eligible for promotion".to_owned();
                 (!self.state.databases().any(|(id, _)| good(id))).then(nobody)
             }
             Some(_) => None,

@@ -16,6 +16,6 @@ impl Coordinator {
         let version = |id: MemberId| self.seen.get(&id).map_or("", |seen| &seen.report.version);
         let others = self.state.staying_databases().map(|(id, _)| id).filter(|id| *id != member && *id != former);
         let (older, said) = left_behind(engine, version(member), others.map(|id| (id, version(id))))?;
-        Some(format!("{older} ({said}) cannot follow {member} ({}): upgrade {older} next", version(member)))
+        Some(format!("{older} ({said}) cannot replicate from {member} ({}): upgrade {older} next", version(member)))
     }
 }

@@ -63,11 +63,13 @@ impl Coordinator {
     /// Why its loss cannot be accepted: it may take writes, and nobody has closed it. Nothing heard is no proof.
     fn outside_lives(&self, now: Clocks) -> Option<String> {
         let Some(report) = self.fresh_report(now, MemberId::OUTSIDE) else {
-            return Some("the leader does not know yet whether the server outside is gone: ask again in a moment".to_owned());
+            return Some("the Raft leader does not know yet whether the source server is down: try again shortly".to_owned());
         };
         if report.server != ServerStatus::Stopped {
             let trouble = if report.trouble.is_empty() { String::new() } else { format!(" ({})", report.trouble) };
-            return Some(format!("the server outside is there{trouble}: take over without --lost, or stop it for good first"));
+            return Some(format!(
+                "the source server is still up{trouble}: cut over without --lost, or stop it permanently first"
+            ));
         }
         // A connection to a machine that has failed stays for long. Whoever lives there says something each second.
         let heard = |report: &Report| {
@@ -76,7 +78,9 @@ impl Coordinator {
         };
         let last = self.state.databases().filter_map(|(id, _)| Some((heard(self.fresh_report(now, id)?)?, id))).max()?;
         let (left, member) = (last.0.as_secs() + 1, last.1);
-        Some(format!("{member} has just heard the server outside: stop that for good; if it is gone, ask again in {left} s"))
+        Some(format!(
+            "{member} has just heard from the source server: stop the source permanently; if it is down, try again in {left} s"
+        ))
     }
 
     /// Whether a request by force may change what is under way.
@@ -88,7 +92,7 @@ impl Coordinator {
     /// Why nobody could take over now, as far as that is for the server outside.
     pub(super) fn outside_obstacle(&self, now: Clocks) -> Option<String> {
         match self.fresh_report(now, MemberId::OUTSIDE) {
-            None => Some("the server outside was not heard of yet: ask again in a moment".to_owned()),
+            None => Some("the source server's status is not known yet: try again shortly".to_owned()),
             // One that runs may be for people to close.
             Some(report) if report.server != ServerStatus::Running || !report.trouble.is_empty() => Some(report.trouble.clone()),
             Some(_) => None,
@@ -124,11 +128,11 @@ impl Coordinator {
     /// While nothing else is asked for.
     pub(super) fn stand_by(&mut self, now: Clocks, primary: &Primary) {
         let report = self.fresh_report(now, MemberId::OUTSIDE);
-        let trouble = report.map_or("it was not heard of yet", |report| report.trouble.as_str());
+        let trouble = report.map_or("its status is not known yet", |report| report.trouble.as_str());
         self.status = match (&primary.phase, trouble) {
-            (Phase::Appointed, _) => "the server outside is to take writes again".to_owned(),
-            (_, "") => "stands by for the server outside: regentctl take-over serves in its place".to_owned(),
-            (_, trouble) => format!("stands by for the server outside: {trouble}"),
+            (Phase::Appointed, _) => "re-enabling writes on the source server".to_owned(),
+            (_, "") => "standby of the source server: regentctl take-over promotes this cluster".to_owned(),
+            (_, trouble) => format!("standby of the source server: {trouble}"),
         };
         let waits = self.promote_sent.is_some_and(|at| now.at_least_since(at) < PROMOTE_AGAIN);
         if primary.phase == Phase::Appointed && !waits {
@@ -147,7 +151,7 @@ impl Coordinator {
         let fit = self.state.staying_databases().map(|(id, _)| id).find(|id| self.fresh_report(now, *id).is_some());
         if let Some(to) = fit {
             self.transfer_sent = Some(now);
-            self.log(format!("handing the leadership to {to}: a witness cannot speak to the server outside"));
+            self.log(format!("transferring Raft leadership to {to}: a witness cannot connect to the source server"));
             self.out.push_back(Output::Transfer { to });
         }
     }
@@ -161,11 +165,11 @@ impl Coordinator {
         let waited = now.at_least_since(replacement.began);
         let lost = replacement.forced && !replacement.vacated;
         match replacement.stage {
-            Stage::Appointing { .. } => "waits for the commit of an appointment".clone_into(&mut self.status),
-            Stage::Demoting if waited > self.closes() => self.give_back(now, "it was not closed in time"),
-            Stage::Demoting => "take-over: the server outside stops taking writes".clone_into(&mut self.status),
+            Stage::Appointing { .. } => "waiting for Raft to commit the promotion".clone_into(&mut self.status),
+            Stage::Demoting if waited > self.closes() => self.give_back(now, "the source server was not fenced in time"),
+            Stage::Demoting => "cutover: blocking writes on the source server".clone_into(&mut self.status),
             Stage::Freezing if lost && self.outside_is_back(now) => {
-                self.end_switchover(now, "the server outside answers, so nothing need be lost: take over in order");
+                self.end_switchover(now, "the source server responds, so data loss is avoidable: cut over without --lost");
             }
             Stage::Freezing => {
                 self.ask(now);
@@ -177,10 +181,10 @@ impl Coordinator {
     /// What is known of a loss that was accepted: nobody has counted what a server outside wrote last.
     pub(super) fn loss_words(&self, now: Clocks, former: MemberId, goes_on: &Position) -> String {
         match self.primary_held() {
-            None => "; what is lost is not known".to_owned(),
+            None => "; the amount of lost data is unknown".to_owned(),
             Some((told, held)) if former.is_outside() => {
                 let age = now.at_least_since(told).as_secs_f64();
-                format!("; {age:.1} s before it held {held}, and this cluster goes on from {goes_on}")
+                format!("; the source was at {held} {age:.1} s earlier, and this cluster continues from {goes_on}")
             }
             Some(_) => String::new(),
         }
@@ -214,19 +218,19 @@ impl Coordinator {
         match heir.map(|(id, candidate)| (*id, candidate.position.clone())) {
             Some(_) if others && waited < ASYNC_PATIENCE => {}
             Some((_, held)) if applies_more(&held) => {
-                "take-over: the member that holds most still applies it".clone_into(&mut self.status);
+                "cutover: the most advanced member is still applying transactions".clone_into(&mut self.status);
             }
             Some((heir, position)) => {
                 let counted: BTreeSet<MemberId> = candidates.keys().copied().collect();
                 self.appoint(now, heir, counted, Some(position), forced);
             }
             None if waited < REACHES => {
-                "take-over: members receive what the server outside wrote last".clone_into(&mut self.status)
+                "cutover: members are receiving the source server's last writes".clone_into(&mut self.status)
             }
             None => {
                 let why = |(id, candidate): (&MemberId, &super::Candidate)| {
                     let unfit = candidate.unfit.clone().map(String::from);
-                    format!("{id}: {}", unfit.unwrap_or_else(|| "must not be appointed".to_owned()))
+                    format!("{id}: {}", unfit.unwrap_or_else(|| "is not eligible for promotion".to_owned()))
                 };
                 let why = candidates.iter().map(why).collect::<Vec<_>>().join("; ");
                 let why = if why.is_empty() { "no member has answered".to_owned() } else { why };
@@ -258,7 +262,7 @@ impl Coordinator {
             SyncMode::Degraded => true,
             _ => !holders.is_empty(),
         };
-        "the cluster that follows this one takes over".clone_into(&mut self.status);
+        "the standby cluster takes over".clone_into(&mut self.status);
         if !is_agreed && !proposed {
             let reason = format!("the cluster {heir} takes over");
             self.insist(Command::Vacate { member: former, epoch, reason, position: Some(held.clone()) });
@@ -281,13 +285,13 @@ impl Coordinator {
     fn give_back(&mut self, now: Clocks, why: &str) {
         let reach = self.replacement.as_ref().and_then(|replacement| replacement.reach.clone());
         let Some(held) = reach.or_else(|| self.primary_position().cloned()) else {
-            self.status = format!("take-over: {why}");
+            self.status = format!("cutover: {why}");
             return;
         };
         if let Some(replacement) = self.replacement.as_mut() {
             why.clone_into(&mut replacement.refusal);
         }
-        self.log(format!("take-over given up: {why}"));
+        self.log(format!("cutover aborted: {why}"));
         self.appoint(now, MemberId::OUTSIDE, BTreeSet::new(), Some(held), false);
     }
 }

@@ -75,7 +75,7 @@ impl Coordinator {
                 None => Duration::from_millis(settings.failover.serving_timeout_ms),
             };
             let late = now.at_least_since(since) > patience;
-            return late.then(|| (AppointReason::NotServing, format!("{} did not serve in time", primary.member)));
+            return late.then(|| (AppointReason::NotServing, format!("{} did not become writable in time", primary.member)));
         }
         self.silent(now, primary.member, primary.epoch)
     }
@@ -101,10 +101,13 @@ impl Coordinator {
         });
         let bound = patience + Duration::from_millis(settings.failover.corroboration_ms);
         if heard && silence < bound {
-            self.status = format!("{member} is silent for {} ms, but replicas hear its server", silence.as_millis());
+            self.status = format!(
+                "{member} has been unreachable for {} ms, but replicas still receive from its server",
+                silence.as_millis()
+            );
             return None;
         }
-        Some((AppointReason::Silent, format!("{member} was silent for {} ms", silence.as_millis())))
+        Some((AppointReason::Silent, format!("{member} was unreachable for {} ms", silence.as_millis())))
     }
 
     /// Whether the replicas that follow this primary have lost their connections to its server, all that are heard. Processes

@@ -40,7 +40,7 @@ impl Coordinator {
             return;
         }
         if self.reads.len() >= READS_MAX {
-            self.reply(token, RenewReply::Denied { request, reason: "too many renewals under way".to_owned() });
+            self.reply(token, RenewReply::Denied { request, reason: "too many lease renewals in progress".to_owned() });
             return;
         }
         self.next += 1;
@@ -114,16 +114,16 @@ impl Coordinator {
 
     pub(super) fn may_grant(&self, now: Clocks, from: MemberId, epoch: Epoch, nonce: crate::ids::Nonce) -> Result<(), String> {
         if !self.state.names(from, epoch) {
-            return Err(format!("{from} is not the primary of {epoch}, or has vacated it"));
+            return Err(format!("{from} is not the primary of {epoch}, or has stepped down"));
         }
         if self.seen.get(&from).is_some_and(|seen| seen.report.vacated >= epoch) {
-            return Err(format!("{from} has vacated {epoch}"));
+            return Err(format!("{from} has stepped down in {epoch}"));
         }
         if self.replacement.as_ref().is_some_and(|replacement| replacement.denies(from)) {
-            return Err("a replacement has begun".to_owned());
+            return Err("a change of primary is in progress".to_owned());
         }
         if !self.grantor.may_grant(epoch, nonce, now) {
-            return Err("the grant of another supervisor is not over".to_owned());
+            return Err("the lease of another supervisor has not expired".to_owned());
         }
         Ok(())
     }
@@ -137,7 +137,10 @@ impl Coordinator {
             self.replacement = None;
             self.ballot = self.ballot.next();
             self.renewed = Some((epoch, now));
-            self.log(format!("{from} renews again: the replacement of {epoch} is called off ({:?})", AppointReason::Silent));
+            self.log(format!(
+                "{from} renews its lease again: the failover of {epoch} is cancelled ({:?})",
+                AppointReason::Silent
+            ));
         }
     }
 

@@ -192,18 +192,18 @@ impl Coordinator {
                     self.evaluate(now);
                 }
             }
-            Stage::Appointing { .. } => self.status = "waits for the commit of an appointment".to_owned(),
+            Stage::Appointing { .. } => self.status = "waiting for Raft to commit the promotion".to_owned(),
         }
     }
 
     fn watch_demotion(&mut self, now: Clocks) {
         let Some(replacement) = self.replacement.as_mut() else { return };
-        self.status = format!("switchover: {} stops writing", replacement.former);
+        self.status = format!("switchover: blocking writes on {}", replacement.former);
         if now.at_least_since(replacement.began) > SWITCHOVER_PATIENCE {
             // It may have stopped writing without being heard: only the end of its epoch is certain now.
             replacement.stage = Stage::Freezing;
             replacement.freezing_since = now;
-            self.log("switchover: no answer of the old primary; the epoch is replaced".to_owned());
+            self.log("switchover: the old primary did not answer; failing over".to_owned());
         }
     }
 
@@ -224,7 +224,7 @@ impl Coordinator {
 
     /// A switchover that changed nothing.
     pub(super) fn end_switchover(&mut self, now: Clocks, why: &str) {
-        self.log(format!("switchover given up: {why}"));
+        self.log(format!("switchover aborted: {why}"));
         self.replacement = None;
         self.switchover_given_up = Some(now);
         self.ballot = self.ballot.next();

@@ -76,7 +76,8 @@ impl Coordinator {
         if let Some(floor) = &self.state.sync.floor
             && !position.contains(floor)
         {
-            self.status = format!("{former} cannot be restarted in place: it lacks the floor {floor}");
+            self.status =
+                format!("{former} cannot be restarted in place: it has not reached the minimum promotion position {floor}");
             return;
         }
         // Only who followed this epoch can hold what it wrote; who is to go is not asked.
@@ -88,7 +89,7 @@ impl Coordinator {
         if let Some(other) = ahead(&self.state, &position, &followers) {
             self.status = format!(
                 "{former} cannot be restarted in place: {other} holds transactions that it lacks (was its volume restored?); \
-                 regentctl failover --allow-data-loss --to {other} goes on with those"
+                 to keep them, run regentctl failover --allow-data-loss --to {other}"
             );
             return;
         }

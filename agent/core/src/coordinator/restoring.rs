@@ -36,7 +36,7 @@ impl Coordinator {
     pub(super) fn await_restored(&mut self, now: Clocks, lease_over: bool) {
         let (Some(restoring), Some(replacement)) = (self.state.restoring.clone(), self.replacement.as_ref()) else { return };
         let (member, epoch, waited) = (restoring.member, replacement.epoch, now.at_least_since(replacement.began));
-        self.status = format!("{member} takes in other data: {}", restoring.why);
+        self.status = format!("{member} is replacing its data: {}", restoring.why);
         let silent = self.seen.get(&member).is_none_or(|seen| now.at_least_since(seen.at) > SILENT) && waited > SILENT;
         let report = self.fresh_report(now, member);
         let refused = report.is_some_and(|report| report.not_restored == Some(restoring.number));
@@ -44,7 +44,7 @@ impl Coordinator {
         if refused || silent || waited > longest {
             if self.restore_ended.is_none_or(|at| now.at_least_since(at) > END_AGAIN) {
                 self.restore_ended = Some(now);
-                self.log(format!("the restore of {member} is called off (refused: {refused}, silent: {silent})"));
+                self.log(format!("the restore on {member} is cancelled (refused: {refused}, unreachable: {silent})"));
                 self.propose(Command::EndRestore { number: restoring.number });
             }
             return;

@@ -10,10 +10,10 @@ use crate::Reason;
 pub fn obstacle(stage: Stage, lost: bool) -> Option<String> {
     match stage {
         Stage::Taken | Stage::Tidying | Stage::Done => {
-            Some(Reason::NotAStandby.tag(format!("{NOTHING_TO_TAKE}: it has taken over already")))
+            Some(Reason::NotAStandby.tag(format!("{NOTHING_TO_TAKE}: the cutover is already done")))
         }
         // A lost source need not be reopened first. It is fenced when it returns.
-        Stage::Closing | Stage::Opening if !lost => Some("the last take-over is being given back".to_owned()),
+        Stage::Closing | Stage::Opening if !lost => Some("the last cutover is being rolled back".to_owned()),
         _ => None,
     }
 }
@@ -22,11 +22,11 @@ pub fn obstacle(stage: Stage, lost: bool) -> Option<String> {
 #[must_use]
 pub fn obstacle_without_source(note: &Note, source_answers: bool, progress: &BTreeMap<&str, Progress>) -> Option<String> {
     if source_answers {
-        return Some("the old server answers, or did within five seconds: take over without --lost".to_owned());
+        return Some("the source server responded within the last five seconds: cut over without --lost".to_owned());
     }
     let is_whole = |database: &str| progress.get(database).is_some_and(|here| !here.has_gap);
     match note.copies.iter().find(|(database, definitions)| definitions.is_none() || !is_whole(database)) {
-        Some((database, _)) => Some(format!("the cluster has no whole copy of {database}")),
+        Some((database, _)) => Some(format!("the cluster has no complete copy of {database}")),
         None => unready(progress.values()),
     }
 }

@@ -47,9 +47,9 @@ pub enum Step {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::GiveUp(name, why) => write!(f, "{name} is copied anew: {why}"),
-            Self::Remove(name) => write!(f, "{name} is gone there, and is removed"),
-            Self::Copy(name) => write!(f, "the copy of {name} begins, once the transactions that run there have ended"),
+            Self::GiveUp(name, why) => write!(f, "copying {name} again: {why}"),
+            Self::Remove(name) => write!(f, "dropping {name}, which no longer exists on the source"),
+            Self::Copy(name) => write!(f, "the copy of {name} starts when the open transactions on the source have ended"),
         }
     }
 }
@@ -73,11 +73,11 @@ pub fn next_step(note: &Note, seen: &BTreeMap<String, Seen>, is_refused: bool) -
 
 fn spoilt(print: &str, seen: &Seen) -> Option<&'static str> {
     match &seen.here {
-        _ if print != seen.definitions => Some("its definitions were changed there"),
-        _ if seen.behind.is_none() => Some("its slots there are gone, or have passed over changes"),
+        _ if print != seen.definitions => Some("its schema was changed on the source"),
+        _ if seen.behind.is_none() => Some("its replication slots on the source are missing or have skipped changes"),
         None => Some("its subscription is gone"),
-        Some(here) if Some(here.last_mark) > seen.last_mark => Some("the old server has gone back in time"),
-        Some(here) => here.has_gap.then_some("changes are missing that somebody else has taken from its slot"),
+        Some(here) if Some(here.last_mark) > seen.last_mark => Some("the source server was reverted to an earlier state"),
+        Some(here) => here.has_gap.then_some("changes are missing because another client consumed them from its slot"),
     }
 }
 

@@ -84,7 +84,7 @@ impl Member {
             // Before anything of this epoch comes: afterwards nobody could tell.
             self.goal_seq = self.persist(|record| record.received = Some(epoch));
         } else {
-            let reason = format!("holds {held}, which was not kept by all that were primary since {received}");
+            let reason = format!("its position {held} has diverged from at least one primary since {received}");
             self.has_parted(reason);
         }
         false

@@ -115,10 +115,10 @@ impl Member {
             Some(Op::SoftFence) if left > Duration::from_millis(settings.kill_budget_ms) => {}
             None if serving && left > Duration::from_millis(settings.kill_budget_ms) => {
                 self.announce(epoch, false);
-                self.trouble = "fences itself: the lease could not be renewed".to_owned();
+                self.trouble = "fencing itself: the lease could not be renewed".to_owned();
                 self.fence_softly(now);
             }
-            _ => self.doom("the lease is over"),
+            _ => self.doom("the lease expired"),
         }
     }
 
@@ -132,7 +132,7 @@ impl Member {
         if doomed || self.op.is_some() || self.appointed_at.is_none_or(|at| now.at_least_since(at) < patience) {
             return;
         }
-        self.decline(epoch, "it got no lease in time");
+        self.decline(epoch, "no lease was granted in time");
     }
 
     /// Vacates an epoch in which the server was never promoted.

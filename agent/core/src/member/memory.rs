@@ -79,6 +79,6 @@ impl Member {
         self.record.lost?;
         let floor = self.state.sync.floor.as_ref().filter(|_| self.state.epoch == epoch);
         let holds = floor.zip(self.facts()).is_some_and(|(floor, facts)| facts.position.contains(floor));
-        (!holds).then(|| "its machine has restarted, and it does not hold for certain what it was appointed for".to_owned())
+        (!holds).then(|| "its host rebooted, so it may have lost writes since it was selected as primary".to_owned())
     }
 }

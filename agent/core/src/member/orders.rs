@@ -13,9 +13,9 @@ use crate::time::Clocks;
 /// Orders that wait for one freeze.
 const TOKENS_MAX: usize = 16;
 /// Why a member neither answers nor is appointed: nobody can say whose data it has.
-const EXCHANGES: &str = "its data are being exchanged";
+const EXCHANGES: &str = "its data directory is being swapped";
 /// Why a member is not appointed whose data are of no use.
-pub(super) const TO_BE_COPIED: &str = "must be copied anew";
+pub(super) const TO_BE_COPIED: &str = "must be recloned";
 
 // === impl Member ===
 
@@ -32,7 +32,7 @@ impl Member {
         if let Some(live) = self.live_epoch()
             && self.state.epoch > live
         {
-            self.doom(&format!("{} was appointed", self.state.epoch));
+            self.doom(&format!("{} was selected as primary", self.state.epoch));
         }
     }
 
@@ -91,7 +91,7 @@ impl Member {
             Order::Demote { .. } => match &self.server {
                 Server::Up(What::Serving(live)) if *live == epoch => None,
                 Server::Up(What::Demoting(live)) if *live == epoch => Some("is being demoted".to_owned()),
-                _ => Some(format!("does not serve {epoch}")),
+                _ => Some(format!("is not the primary of {epoch}")),
             },
         }
     }
@@ -99,8 +99,8 @@ impl Member {
     fn freeze_refusal(&mut self, epoch: Epoch, forced: bool) -> Option<String> {
         if self.live_epoch().is_some_and(|live| live <= epoch) {
             // The coordinator replaces us: whatever it knows, two of us must not write.
-            self.doom("a replacement has begun");
-            return Some("was primary, fences itself".to_owned());
+            self.doom("a change of primary is in progress");
+            return Some("was primary and is fencing itself".to_owned());
         }
         if self.record.exchange.is_some() {
             return Some(EXCHANGES.to_owned());
@@ -116,8 +116,8 @@ impl Member {
         }
         self.deserted = self.is_opening();
         match (&self.server, self.op.as_ref().map(|running| &running.op)) {
-            (_, Some(Op::Reclone { .. })) => Some("is being copied anew".to_owned()),
-            (Server::Up(What::Doomed) | Server::Down { .. } | Server::Unknown, _) => Some("its server does not run".to_owned()),
+            (_, Some(Op::Reclone { .. })) => Some("is being recloned".to_owned()),
+            (Server::Up(What::Doomed) | Server::Down { .. } | Server::Unknown, _) => Some("its server is not running".to_owned()),
             _ if self.supervisor.is_none() => Some("its supervisor does not answer".to_owned()),
             _ => None,
         }
@@ -125,10 +125,10 @@ impl Member {
 
     fn promote_refusal(&self, epoch: Epoch) -> Option<String> {
         if epoch <= self.record.vacated {
-            return Some(format!("{epoch} is vacated"));
+            return Some(format!("has stepped down in {epoch}"));
         }
         if self.record.forbids(epoch) {
-            return Some(format!("{epoch} is frozen"));
+            return Some(format!("has stopped replicating {epoch} for a failover"));
         }
         if self.record.exchange.is_some() {
             return Some(EXCHANGES.to_owned());
@@ -138,10 +138,10 @@ impl Member {
         }
         let Some(nonce) = self.supervisor else { return Some("its supervisor does not answer".to_owned()) };
         if self.record.appointed.is_some_and(|(appointed, under)| appointed == epoch && under != nonce) {
-            return Some(format!("another supervisor was appointed in {epoch}"));
+            return Some(format!("the promotion in {epoch} names another supervisor"));
         }
         match (&self.server, &self.goal) {
-            (Server::Up(What::Doomed) | Server::Down { .. } | Server::Unknown, _) => Some("its server does not run".to_owned()),
+            (Server::Up(What::Doomed) | Server::Down { .. } | Server::Unknown, _) => Some("its server is not running".to_owned()),
             (Server::Up(What::Demoting(_)), _) => Some("is being demoted".to_owned()),
             _ => None,
         }
@@ -157,7 +157,7 @@ impl Member {
             }
             return;
         }
-        self.give_up_goal("replaced by a newer order");
+        self.give_up_goal("superseded by a newer command");
         self.goal_seq = self.persist(|record| {
             record.ballot = ballot;
             record.frozen = Some((ballot, epoch));

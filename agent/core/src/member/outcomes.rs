@@ -72,7 +72,7 @@ impl Member {
             (Op::Promote { .. }, OpOutcome::Done) => self.promoted(now),
             (Op::Promote { .. }, OpOutcome::Failed { reason, .. }) => self.doom(&format!("promotion failed: {reason}")),
             (Op::Demote, outcome) => self.demoted(outcome),
-            (Op::SoftFence | Op::Promote { .. }, _) => self.doom("the lease is over"),
+            (Op::SoftFence | Op::Promote { .. }, _) => self.doom("the lease expired"),
             (Op::PrepareStop, _) => {
                 // A preparation that failed only makes the stop longer.
                 if let Goal::Demote { prepared, .. } = &mut self.goal {
@@ -131,8 +131,8 @@ impl Member {
             (OpOutcome::Failed { reason, diverged: true, .. }, _) if !self.record.has_data && self.holds_something() => {
                 // Nobody knows whose they are: never wiped without a person.
                 self.trouble = format!(
-                    "its data were never seen in this cluster and have another history ({reason}): nothing was changed; \
-                     empty the data directory, or reinit --force"
+                    "its data are unknown to this cluster and have a different history ({reason}): nothing was changed; empty \
+                     the data directory, or run regentctl reinit --force"
                 );
                 self.follow_later(now);
             }
@@ -140,7 +140,7 @@ impl Member {
                 self.has_parted(reason);
                 self.server = Server::Up(What::Detached);
             }
-            (OpOutcome::Failed { unknown: true, .. }, _) => self.doom("the outcome of an order to receive is unknown"),
+            (OpOutcome::Failed { unknown: true, .. }, _) => self.doom("the outcome of starting replication is unknown"),
             (OpOutcome::Failed { .. }, _) => self.follow_later(now),
             _ => self.server = Server::Up(What::Found),
         }
@@ -161,7 +161,7 @@ impl Member {
 
     fn demoted(&mut self, outcome: OpOutcome) {
         let Goal::Demote { epoch, token, .. } = self.goal else {
-            self.doom("demoted without an order");
+            self.doom("demoted without a request");
             return;
         };
         self.goal = Goal::None;

@@ -36,7 +36,7 @@ impl Member {
             return;
         }
         match (&self.server, unfinished) {
-            (Server::Up(What::Doomed), _) => self.doom("it was to be killed"),
+            (Server::Up(What::Doomed), _) => self.doom("a kill was pending"),
             // Only the connection was lost, while the server starts.
             (Server::Down { .. }, _) if known.is_none_or(|old| old == nonce) && self.is_opening() => {}
             (Server::Up(what), _) if known.is_none_or(|old| old == nonce) => {
@@ -62,7 +62,7 @@ impl Member {
             _ if empty && self.op.is_none() => {
                 // An agent died in a first start or a rewind: what runs there is worth nothing.
                 self.server = Server::Up(What::Doomed);
-                self.doom("its data were never completed");
+                self.doom("its data directory is incomplete");
             }
             _ => {
                 self.came_up(now, What::Found);

@@ -108,15 +108,15 @@ impl Member {
             words.push(self.trouble.clone());
         }
         if let Some(reason) = &self.reclone.wanted {
-            words.push(format!("must be copied anew: {reason}"));
+            words.push(format!("must be recloned: {reason}"));
             // Between two copies the old data are started, and its trouble is another.
             if !self.reclone.failed.is_empty() && self.trouble != self.reclone.failed {
-                words.push(format!("the last copy failed: {}", self.reclone.failed));
+                words.push(format!("the last clone failed: {}", self.reclone.failed));
             }
             if self.holds_up_strict() {
                 words.push(
-                    "durability is strict and too few others could acknowledge, so it stays in the sync set and keeps its data: \
-                     add a replica, or config set durability=sync until it is copied"
+                    "durability is strict and too few other replicas could acknowledge, so it stays in the sync set and keeps \
+                     its data: add a replica, or config set durability=sync until it is recloned"
                         .to_owned(),
                 );
             }

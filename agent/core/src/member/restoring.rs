@@ -153,7 +153,7 @@ impl Member {
             && self.reclone.wanted.is_none()
             && !matches!(self.op.as_ref().map(|running| &running.op), Some(Op::Reclone { .. }))
         {
-            self.wants_copy("its data are those of before a restore", false);
+            self.wants_copy("its data predate a restore", false);
         }
     }
 }

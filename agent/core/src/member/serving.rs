@@ -20,7 +20,7 @@ impl Member {
     pub(super) fn promoted(&mut self, now: Clocks) {
         let Server::Up(What::Promoting(epoch)) = self.server else { return };
         if self.goal_epoch() != Some(epoch) || self.holder.left(epoch, now).is_zero() {
-            self.doom("the appointment was over before the promotion");
+            self.doom("its epoch ended before the promotion");
             return;
         }
         self.server = Server::Up(What::Serving(epoch));

@@ -94,11 +94,11 @@ impl Member {
         let ends =
             matches!(self.server, Server::Down { .. }) && self.op.as_ref().is_some_and(|running| running.op == Op::EndRecovery);
         if opens && self.is_called_off() {
-            self.doom("its restore was called off");
+            self.doom("its restore was cancelled");
         } else if opens && self.reclone.wanted.is_some() && !self.reclone.parted && self.may_reclone(now) {
-            self.doom("it is to be copied anew");
+            self.doom("a reclone is pending");
         } else if (opens || ends) && self.leaving.is_some_and(|(since, patience)| now.at_least_since(since) > patience) {
-            self.doom("it is asked to stop");
+            self.doom("a shutdown was requested");
         }
     }
 }

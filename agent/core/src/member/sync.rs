@@ -216,7 +216,7 @@ impl SyncDriver {
 
     /// Why replicas that are well stay out of the set.
     pub(super) fn warnings(&self) -> Vec<String> {
-        self.refused.iter().map(|(member, why)| format!("{member} cannot be let into the sync set: {why}")).collect()
+        self.refused.iter().map(|(member, why)| format!("{member} cannot join the sync set: {why}")).collect()
     }
 
     /// Replicas whose machines have forgotten something, however old their reports: each loss has a number of its own.

@@ -26,7 +26,7 @@ impl Member {
             Input::State(state) => self.take_state(state),
             Input::SupervisorUp { nonce, running, armed, empty } => self.supervisor_up(now, nonce, running, armed, empty),
             Input::SupervisorDown => self.supervisor_down(),
-            Input::Dying => self.dying(NoticeKind::Exited { reason: "the server is dying".to_owned() }),
+            Input::Dying => self.dying(NoticeKind::Exited { reason: "the server is exiting".to_owned() }),
             Input::NotRunning { .. } if !self.is_end(&input) => {}
             Input::Exited { reason } | Input::NotRunning { reason } => self.exited(now, &reason),
             Input::Order { token, order } => self.order(now, token, order),
@@ -54,7 +54,7 @@ impl Member {
             Input::Proposed { id, applied } => self.proposed(now, id, applied),
             Input::Reinit => {
                 self.reclone.not_before = None;
-                self.wants_copy("asked for", false);
+                self.wants_copy("requested", false);
             }
             Input::Unusable { reason, may_wait } => self.wants_copy(&reason, may_wait),
             Input::Differs { table } => self.note_difference(table),

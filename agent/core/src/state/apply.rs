@@ -137,10 +137,7 @@ impl ClusterState {
         }
         let restart = self.primary.as_ref().is_some_and(|primary| primary.member == new.member);
         if self.sync.mode == SyncMode::Degraded && !restart && !new.forced {
-            return Err(Rejection::UnsafeSync(format!(
-                "degraded: only the former primary may follow itself, not {}",
-                new.member
-            )));
+            return Err(Rejection::UnsafeSync(format!("degraded: only the former primary can be promoted, not {}", new.member)));
         }
         let former = self.primary.as_ref().map(|primary| primary.member);
         let mut members = new.answered;
@@ -277,8 +274,10 @@ impl ClusterState {
                 return unsafe_sync(format!("{} members for {} acknowledgements", change.members.len(), change.required_acks));
             }
             match (&change.floor, &self.sync.floor) {
-                (None, _) => return unsafe_sync("no floor".to_owned()),
-                (Some(new), Some(old)) if !new.contains(old) => return unsafe_sync(format!("floor {new} lacks {old}")),
+                (None, _) => return unsafe_sync("no minimum promotion position".to_owned()),
+                (Some(new), Some(old)) if !new.contains(old) => {
+                    return unsafe_sync(format!("minimum promotion position {new} lacks {old}"));
+                }
                 _ => {}
             }
         }

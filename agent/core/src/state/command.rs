@@ -256,13 +256,13 @@ pub enum Applied {
 #[serde(rename_all = "snake_case")]
 pub enum Rejection {
     /// The cluster exists.
-    #[error("the cluster was created before")]
+    #[error("the cluster already exists")]
     AlreadyCreated,
     /// The cluster does not exist.
     #[error("the cluster was not created yet")]
     NotCreated,
     /// Decided for another epoch.
-    #[error("decided for epoch {expected}, the newest is {newest}")]
+    #[error("the command is for epoch {expected}, but the newest is {newest}")]
     StaleEpoch {
         /// The epoch of the command.
         expected: Epoch,
@@ -270,7 +270,7 @@ pub enum Rejection {
         newest: Epoch,
     },
     /// Decided for another sync set.
-    #[error("decided for sync version {expected}, the newest is {newest}")]
+    #[error("the command is for sync version {expected}, but the newest is {newest}")]
     StaleSync {
         /// The version of the command.
         expected: u64,
@@ -286,10 +286,10 @@ pub enum Rejection {
         epoch: Epoch,
     },
     /// The epoch was vacated.
-    #[error("epoch {0} is vacated")]
+    #[error("the primary of epoch {0} has stepped down")]
     Vacated(Epoch),
     /// No such member, or one without a database.
-    #[error("{0} is no database member of this cluster")]
+    #[error("{0} is not a database member of this cluster")]
     NoSuchMember(MemberId),
     /// The sync set would be unsafe.
     #[error("unsafe sync set: {0}")]
@@ -298,7 +298,7 @@ pub enum Rejection {
     #[error("{0}")]
     UnsafeSettings(String),
     /// The candidate lacks the floor.
-    #[error("the candidate lacks the floor {0}")]
+    #[error("the candidate has not reached the minimum promotion position {0}")]
     BelowFloor(String),
     /// Another database.
     #[error("the candidate's database {found} is not this cluster's {expected}")]
@@ -315,7 +315,7 @@ pub enum Rejection {
     #[error("{0} is primary or in the sync set")]
     InUse(MemberId),
     /// Ids are never used twice.
-    #[error("{id} is or was the id of another member: ids up to {highest} are spent")]
+    #[error("{id} is or was the id of another member: ids up to {highest} cannot be reused")]
     SpentId {
         /// The id.
         id: MemberId,
@@ -334,14 +334,14 @@ impl fmt::Display for Command {
         match self {
             Self::Create { created, members, .. } => write!(f, "create {} with {} members", created.name, members.len()),
             Self::CreateStandby { created, members, .. } => {
-                write!(f, "create {} with {} members, for a server outside", created.name, members.len())
+                write!(f, "create {} with {} members, as a standby cluster", created.name, members.len())
             }
             Self::Appoint(appointment) => {
-                write!(f, "appoint {} after {} ({:?})", appointment.member, appointment.epoch, appointment.reason)
+                write!(f, "promote {} after {} ({:?})", appointment.member, appointment.epoch, appointment.reason)
             }
             Self::Serving { member, epoch, .. } => write!(f, "{member} serves {epoch}"),
             Self::CorrectLoss { epoch, lost } => write!(f, "{lost} were lost when {epoch} began"),
-            Self::Vacate { member, epoch, reason, .. } => write!(f, "{member} vacates {epoch}: {reason}"),
+            Self::Vacate { member, epoch, reason, .. } => write!(f, "{member} steps down in {epoch}: {reason}"),
             Self::SetSync(change) => {
                 write!(f, "sync {:?} {:?} after version {}", change.mode, change.members, change.version)
             }
@@ -350,13 +350,13 @@ impl fmt::Display for Command {
             Self::RequestSwitchover { epoch, to, .. } => write!(f, "switchover of {epoch} to {to:?}"),
             Self::RequestHandOver { epoch, heir } => write!(f, "hand {epoch} over to the cluster {heir}"),
             Self::HandOver { epoch, to, .. } => write!(f, "the cluster {} may write after {epoch}, from {}", to.heir, to.held),
-            Self::Settle { epoch } => write!(f, "both clusters know in {epoch} which of them serves"),
+            Self::Settle { epoch } => write!(f, "both clusters have confirmed the cutover in {epoch}"),
             Self::EndSwitchover { id, why, .. } => write!(f, "end switchover {id}: {why}"),
             Self::AddMember { id, info, .. } => write!(f, "add {id} ({})", info.name),
-            Self::GoOnAlone { member } => write!(f, "{member} goes on alone"),
-            Self::Restore { member, why, .. } => write!(f, "{member} takes in other data: {why}"),
-            Self::Upgrade { member, why, .. } => write!(f, "{member} takes in data of another version: {why}"),
-            Self::EndRestore { number } => write!(f, "restore {number} is called off"),
+            Self::GoOnAlone { member } => write!(f, "{member} recovers from quorum loss"),
+            Self::Restore { member, why, .. } => write!(f, "{member} replaces its data: {why}"),
+            Self::Upgrade { member, why, .. } => write!(f, "{member} replaces its data with another version: {why}"),
+            Self::EndRestore { number } => write!(f, "cancel restore {number}"),
             Self::RetireMember { id } => write!(f, "retire {id}"),
             Self::RemoveMember { id } => write!(f, "remove {id}"),
         }

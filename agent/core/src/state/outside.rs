@@ -83,7 +83,7 @@ impl ClusterState {
             _ if new.forced => Ok(()),
             Phase::Vacated { position: Some(last), .. } if new.floor.contains(last) => Ok(()),
             Phase::Vacated { position: Some(last), .. } => Err(Rejection::BelowFloor(last.to_string())),
-            _ => Err(Rejection::UnsafeSync("the server outside may still take writes".to_owned())),
+            _ => Err(Rejection::UnsafeSync("the source server may still accept writes".to_owned())),
         }
     }
 
@@ -110,7 +110,7 @@ impl ClusterState {
         at_ms: u64,
         phases_ms: BTreeMap<String, f64>,
     ) -> Result<Applied, Rejection> {
-        let writes = || Rejection::UnsafeSync("whoever serves may still take writes".to_owned());
+        let writes = || Rejection::UnsafeSync("the primary may still accept writes".to_owned());
         let Some(primary) = &self.primary else { return Err(writes()) };
         match (&primary.phase, &primary.handed_over) {
             (Phase::Vacated { position: Some(last), .. }, None) if !primary.member.is_outside() && to.held.contains(last) => {}

@@ -58,7 +58,7 @@ impl ClusterState {
         let life = match self.before.filter(|before| before.member == member) {
             _ if !back => number,
             Some(before) => before.life,
-            None => return Err(Rejection::UnsafeSync(format!("{member} keeps nothing that the cluster had"))),
+            None => return Err(Rejection::UnsafeSync(format!("{member} has no pre-restore data"))),
         };
         self.lives = number;
         self.restoring = Some(Restoring { member, life, number, back, why, upgrade: None });
@@ -129,7 +129,7 @@ impl ClusterState {
         match &self.restoring {
             Some(restoring) if restoring.member == new.member && restoring.life == life => return Ok(Some(life)),
             Some(restoring) if !new.forced => {
-                return Err(Rejection::UnsafeSync(format!("{} takes in other data", restoring.member)));
+                return Err(Rejection::UnsafeSync(format!("{} is replacing its data", restoring.member)));
             }
             _ => {}
         }
@@ -137,7 +137,7 @@ impl ClusterState {
             true => Ok(None),
             // Nobody else may be left: its data go on.
             false if new.forced => Ok(Some(life)),
-            false => Err(Rejection::UnsafeSync(format!("{} holds data of another life of this cluster", new.member))),
+            false => Err(Rejection::UnsafeSync(format!("{} holds another data incarnation of this cluster", new.member))),
         }
     }
 

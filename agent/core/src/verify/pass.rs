@@ -102,7 +102,7 @@ impl Pass {
     pub fn told(&mut self, now: Duration, told: Told) {
         let told = match told {
             Told::Tables(theirs, ours) if theirs.version != ours.version => Told::Not(format!(
-                "the primary runs {}, this server {}: compared once both run the same",
+                "the primary runs {}, this server {}: the check waits until both run the same version",
                 theirs.version, ours.version
             )),
             told => told,
@@ -212,7 +212,7 @@ impl Pass {
             // What was there when the table was begun is proven. The next pass sees the rest.
             (None, _) if grows => self.finish(),
             (None, None) => {
-                self.place.note("changes all the time, and has no key to take it apart by");
+                self.place.note("changes constantly, and has no key by which to split it into ranges");
                 self.finish();
             }
             _ if self.most > 1 => {

@@ -61,7 +61,7 @@ const ROWS: &[Row] = &[
     Row {
         what: "a decision is told",
         given: || (on(C), 5000, Input::Tick { wall_ms: 0 }),
-        then: |output| matches!(output, Output::Log(line) if line.starts_with("replacing m1 in e1: m1 was silent")),
+        then: |output| matches!(output, Output::Log(line) if line.starts_with("replacing m1 in e1: m1 was unreachable")),
     },
     Row {
         what: "the leadership leaves the primary's machine for a member that is heard",

@@ -42,7 +42,7 @@ fn data_that_the_cluster_has_never_seen_are_copied_over_only_when_a_person_says_
     let mut b = diverged(Record::default(), &serving());
     assert!(!copies(&mut b), "nobody said that these data may go");
     let trouble = b.member.report(super::support::at(b.now)).trouble;
-    assert!(trouble.contains("never seen in this cluster") && trouble.contains("empty the data directory"), "{trouble}");
+    assert!(trouble.contains("unknown to this cluster") && trouble.contains("empty the data directory"), "{trouble}");
     let asked = b.step(Input::Reinit);
     assert!(matches!(op(&asked), Some((_, Op::Reclone { .. }))));
 }
@@ -102,7 +102,7 @@ fn a_diverged_replica_that_strict_needs_waits_and_says_why() {
     let mut b = diverged(Record { has_data: true, ..Record::default() }, &state);
     assert!(!copies(&mut b), "its data may be the only second copy");
     let trouble = b.member.report(super::support::at(b.now)).trouble;
-    assert!(trouble.contains("must be copied anew") && trouble.contains("config set durability=sync"), "{trouble}");
+    assert!(trouble.contains("must be recloned") && trouble.contains("config set durability=sync"), "{trouble}");
 }
 
 /// C serves epoch 2; B is to follow and has parted, whatever is done. What is asked of its server, where copies and rewinds end like
@@ -207,10 +207,10 @@ fn why_the_last_copy_failed_is_told_until_one_succeeds() {
     let failed = OpOutcome::Failed { reason: "no room".to_owned(), refused: false, diverged: false, unknown: false };
     let (second, _) = next_copy(&mut b, first, failed);
     let told = trouble(&b);
-    assert!(told.contains("the last copy failed: no room"), "{told}");
+    assert!(told.contains("the last clone failed: no room"), "{told}");
     next_copy(&mut b, second, OpOutcome::Done);
     let told = trouble(&b);
-    assert!(told.contains("must be copied anew") && !told.contains("no room"), "{told}");
+    assert!(told.contains("must be recloned") && !told.contains("no room"), "{told}");
 }
 
 #[test]

@@ -145,7 +145,7 @@ fn accounts_that_a_backup_keeps_from_being_changed_do_not_make_writes_hang() {
     b.step(Input::State(Arc::new(state())));
     assert!((0..20).any(|_| stands(&mut b, &both(false), Err("locked"))), "the wait for dead replicas is given up");
     let warnings = b.member.report(at(b.now)).warnings;
-    assert!(warnings.iter().any(|words| words.ends_with("cannot be let into the sync set: locked")), "{warnings:?}");
+    assert!(warnings.iter().any(|words| words.ends_with("cannot join the sync set: locked")), "{warnings:?}");
 }
 
 #[test]

@@ -98,7 +98,7 @@ fn the_second_member_gets_its_vote_together_with_the_third() {
     let state = cluster();
     let mut two = state.clone();
     two.members.remove(&C);
-    assert!(matches!(next(&two, &roster(&[A], &[B])), Next::Blocked(why) if why.contains("m2 gets its vote together")));
+    assert!(matches!(next(&two, &roster(&[A], &[B])), Next::Blocked(why) if why.contains("m2 becomes a voter together")));
     let mut copying = roster(&[A], &[B, C]);
     copying.caught_up.remove(&C);
     assert!(matches!(next(&state, &copying), Next::Blocked(_)));
@@ -187,7 +187,7 @@ fn a_voter_that_is_missing_for_long_is_told_of_and_stays() {
     assert_eq!(missing.look(at(0), &state, &silent), None);
     assert_eq!(missing.look(at(599_999), &state, &behind), None);
     let told = missing.look(at(600_000), &state, &silent).expect("ten minutes are over");
-    assert!(told.contains("2 of 3 voters take part, and 2 must") && told.ends_with("member remove m3"), "{told}");
+    assert!(told.contains("2 of 3 voters are active, and a quorum needs 2") && told.ends_with("member remove m3"), "{told}");
     assert_eq!(next(&state, &silent), Next::Settled);
     assert_eq!(missing.look(at(600_001), &state, &whole), None);
     assert_eq!(missing.look(at(600_002), &state, &silent), None, "it was back meanwhile");

@@ -95,7 +95,7 @@ fn who_may_have_forgotten_is_as_good_as_silent() {
         Verdict::Refuse(why) => Err(why),
     };
     let why = chosen(&state, &[(B, held(false)), (C, held(true))]).expect_err("C may have acknowledged more");
-    assert!(why.contains("m3 (its machine has restarted"), "{why}");
+    assert!(why.contains("m3 (its host rebooted"), "{why}");
     let mut narrow = state;
     narrow.sync.members = [B].into();
     let (_, counted) = chosen(&narrow, &[(B, held(false)), (C, held(true))]).expect("B alone could acknowledge");

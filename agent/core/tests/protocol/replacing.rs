@@ -286,7 +286,7 @@ fn in_async_who_lacks_more_than_allowed_is_refused_whatever_the_dead_primary_tel
     for (known, heard, told, wanted) in [
         ("heard by this leader", true, None, "lacks 91, more than max_lag 5"),
         ("told by another", false, Some(position(100)), "lacks 91, more than max_lag 5"),
-        ("not at all", false, None, "nobody knows what the old primary held"),
+        ("not at all", false, None, "the last position of the former primary is unknown"),
         ("close enough", false, Some(position(12)), ""),
     ] {
         let mut coordinator = Coordinator::new(C, 5, Arc::new(state.clone()), at(0));
@@ -352,7 +352,7 @@ fn what_a_member_holds_of_an_older_reign_of_the_primary_is_waited_for_by_nobody(
             for (to, ballot) in freezes(&outputs) {
                 let away = FrozenAnswer {
                     position: position(12),
-                    unfit: Some(Unfit::For("must be copied anew".to_owned())),
+                    unfit: Some(Unfit::For("must be recloned".to_owned())),
                     received,
                     ..frozen(ballot)
                 };

@@ -66,7 +66,7 @@ fn a_failover_puts_no_newer_server_over_a_replica_that_could_not_follow_it() {
     assert_eq!(appointment.member, A, "only the newer one holds everything: the former primary is back in a moment");
     let (ms, appointment) = after_a_crash([OLD, NEW, OLD], [9, 8], 60_000);
     assert_eq!((appointment.member, ms > 9_000), (B, true), "nobody else holds everything");
-    assert!(appointment.why.contains("m3 (8.4.5) cannot follow m2 (9.7.0): upgrade m3 next"), "{}", appointment.why);
+    assert!(appointment.why.contains("m3 (8.4.5) cannot replicate from m2 (9.7.0): upgrade m3 next"), "{}", appointment.why);
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn the_last_step_of_an_upgrade_and_members_of_unknown_version_wait_for_nothing()
     for versions in [[OLD, NEW, NEW], [NEW, NEW, NEW], ["", NEW, ""], ["", "", ""]] {
         let (ms, appointment) = after_a_crash(versions, [9, 8], 1_000);
         assert_eq!((appointment.member, ms < 500), (B, true), "{versions:?}");
-        assert!(!appointment.why.contains("cannot follow"), "{}", appointment.why);
+        assert!(!appointment.why.contains("cannot replicate from"), "{}", appointment.why);
     }
 }
 

@@ -38,7 +38,7 @@ pub(crate) fn when_asked(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>)
 /// The agent of a pod ends now. Where the server has ended before it, there is nothing to do.
 pub(crate) async fn at_end(shared: &Shared, engine: &dyn DatabaseEngine) {
     let left = timeout(AT_END, leave(shared, engine)).await;
-    let failed = left.map_or_else(|_| Some("it takes too long".to_owned()), |left| left.err().map(|error| error.to_string()));
+    let failed = left.map_or_else(|_| Some("timed out".to_owned()), |left| left.err().map(|error| error.to_string()));
     if let Some(error) = failed {
         tracing::warn!(error, "An older agent may be unable to repair this server's state. Run an agent of this version first");
     }

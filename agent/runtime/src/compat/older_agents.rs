@@ -22,8 +22,10 @@ fn forget(shared: &Arc<Shared>) {
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
         match shared.consensus().forget_past(SNAPSHOT).await {
-            Ok(()) => tracing::info!("The log holds nothing any more that an older agent could not read"),
-            Err(error) => tracing::warn!(error, "An older agent could not read this member's log yet: restart this agent first"),
+            Ok(()) => tracing::info!("The Raft log is readable by older agents again"),
+            Err(error) => {
+                tracing::warn!(error, "An older agent could not read this member's Raft log yet: restart this agent first")
+            }
         }
     });
 }

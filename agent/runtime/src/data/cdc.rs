@@ -103,7 +103,7 @@ impl CdcManager {
             }
             Ok(None) => return,
             Err(error) => {
-                tracing::debug!(%error, "Readers of changes are not known");
+                tracing::debug!(%error, "Cannot list the CDC consumers");
                 return;
             }
         }
@@ -130,7 +130,7 @@ impl CdcManager {
             members.iter().zip(&views).map(|(member, view)| standing(*member, primary, view.as_ref())).collect();
         let next = next_step(self.shared.me, &all);
         if next == Step::Done || state.paused {
-            let what = "an end of the pause: this server needs a restart".to_owned();
+            let what = "the cluster to be resumed: this server needs a restart".to_owned();
             self.shared.changes.wait_for((next != Step::Done).then_some(what));
             return;
         }
@@ -193,7 +193,7 @@ fn obstacle(next: &Step, last: Option<&HistoryEntry>) -> Option<String> {
         Step::Wait(members) => Some(members.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
         Step::HandOver => {
             let given_up = last.filter(|entry| entry.outcome == Outcome::GivenUp)?;
-            Some(format!("a switchover, as the primary's server needs a restart; the last was given up: {}", given_up.why))
+            Some(format!("a switchover, as the primary's server needs a restart; the last one was aborted: {}", given_up.why))
         }
         Step::Done | Step::Restart => None,
     }

@@ -36,7 +36,7 @@ impl Prober {
             if let Some(wal) = self.engine.wal_retention() {
                 match wal.tend_archive(self.shared.host(), LIMIT).await {
                     Ok(archiving) => self.shared.conditions.archive(archiving.left_out, archiving.trouble.as_ref()),
-                    Err(error) => tracing::debug!(%error, "The archive of the WAL is not known"),
+                    Err(error) => tracing::debug!(%error, "Cannot read the WAL archive status"),
                 }
             }
             if kept.is_none_or(|at| at.elapsed() >= KEEP) {
@@ -58,7 +58,7 @@ impl Prober {
         match self.engine.keep_log(stored.as_ref(), LIMIT).await {
             Ok(()) => stored.is_some(),
             Err(error) => {
-                tracing::debug!(%error, "What is kept for the backups is looked at later");
+                tracing::debug!(%error, "Postponed the check of WAL or binlog retention");
                 true
             }
         }

@@ -80,14 +80,14 @@ pub(crate) fn told(home: &Path, exchange: &Path) -> Option<RestoreStatus> {
     let step = Step::read(home)?;
     let doing = match (step.over, step.since) {
         (true, _) => "",
-        (false, None) if step.rehearses => "a copy of the data is upgraded; the cluster serves",
+        (false, None) if step.rehearses => "upgrading a copy of the data; the cluster stays online",
         (false, None) if RestoreResult::of(exchange, step.id).is_none() && !step.back => match step.limit_s {
-            Some(_) => "the data are copied; the cluster serves",
-            None => "the backup is brought back; the cluster serves",
+            Some(_) => "copying the data; the cluster stays online",
+            None => "restoring the backup; the cluster stays online",
         },
-        (false, None) => "this member becomes primary",
-        (false, Some(_)) if step.limit_s.is_some() => "the data are upgraded",
-        (false, Some(_)) => "the data are exchanged",
+        (false, None) => "promoting this member",
+        (false, Some(_)) if step.limit_s.is_some() => "upgrading the data",
+        (false, Some(_)) => "swapping the data directories",
     };
     // What was told before says nothing of what is kept since.
     let is_older = |at_ms: u64| step.exchanged_ms.is_some_and(|exchanged| at_ms <= exchanged);
@@ -111,21 +111,23 @@ pub(crate) async fn ask(
 ) -> Result<Value, ActError> {
     let ends = matches!(wish, RestoreWish::Undo | RestoreWish::Done);
     if founding.is_some() && (ends || matches!(wish, RestoreWish::Upgrade(_))) {
-        return Err(ActError::Invalid("--done, --undo and an upgrade take nothing from the store, and no --founding".to_owned()));
+        return Err(ActError::Invalid(
+            "--done, --undo and an upgrade do not read the backup repository: omit --backup-history (--founding)".to_owned(),
+        ));
     }
     if ends && dry_run {
         return Err(ActError::Invalid("--done and --undo have no dry run: nothing was done".to_owned()));
     }
     match Step::read(&shared.home).filter(|step| !step.over) {
         Some(_) if *wish == RestoreWish::Undo => return give_up(shared).await,
-        Some(_) => return Err(ActError::Conflict("a restore is under way: GET /restore tells how far it is".to_owned())),
+        Some(_) => return Err(ActError::Conflict("a restore is under way: GET /restore shows its progress".to_owned())),
         None => see_able(shared, cluster, wish)?,
     }
     upgrade::see_able(shared, cluster, wish)?;
     let checks = RestoreRequest { founding: founding.clone(), ..wanted(shared, Some(wish.clone()), !ends) };
     let said = match run(shared, &checks).await {
         // It goes on by itself, and what it removes is out of reach already.
-        Err(ActError::Unavailable(_)) if *wish == RestoreWish::Done => "what was kept is being removed".to_owned(),
+        Err(ActError::Unavailable(_)) if *wish == RestoreWish::Done => "deleting the pre-restore data".to_owned(),
         said => said?,
     };
     if dry_run || *wish == RestoreWish::Done {
@@ -137,11 +139,13 @@ pub(crate) async fn ask(
     let step = Step { id: wanted.id, wish: words(wish), back, limit_s, rehearses, ..Step::default() };
     step.write(shared).map_err(ActError::Conflict)?;
     if !back {
-        wanted.ask(&shared.exchange).map_err(|error| ActError::Conflict(format!("cannot ask `regent archive`: {error}")))?;
+        wanted
+            .ask(&shared.exchange)
+            .map_err(|error| ActError::Conflict(format!("cannot send the request to `regent archive`: {error}")))?;
     }
     let id = step.id.to_string();
     spawn(shared, step);
-    Ok(json!({ "message": said, "result": "begun: GET /restore tells how far it is", "id": id }))
+    Ok(json!({ "message": said, "result": "started: GET /restore shows the progress", "id": id }))
 }
 
 pub(crate) fn wanted(shared: &Shared, to: Option<RestoreWish>, dry_run: bool) -> RestoreRequest {
@@ -158,11 +162,11 @@ pub(crate) fn resume(shared: &Arc<Shared>) {
 
 fn words(wish: &RestoreWish) -> String {
     match wish {
-        RestoreWish::At(at) => format!("what was committed up to {at}"),
+        RestoreWish::At(at) => format!("the data committed up to {at}"),
         RestoreWish::Before(transaction) => format!("everything before {transaction}"),
         RestoreWish::Latest => "everything that was archived".to_owned(),
-        RestoreWish::Undo => "the data of before the last restore".to_owned(),
-        RestoreWish::Done => "the data that there are".to_owned(),
+        RestoreWish::Undo => "the data from before the last restore".to_owned(),
+        RestoreWish::Done => "the current data".to_owned(),
         RestoreWish::Upgrade(UpgradeStep::Rehearse) => "a copy in the next major version".to_owned(),
         RestoreWish::Upgrade(_) => "the data in the next major version".to_owned(),
     }
@@ -173,7 +177,7 @@ fn see_able(shared: &Shared, cluster: &ClusterView, wish: &RestoreWish) -> Resul
     let refuse = |why: &str| Err(ActError::Conflict(why.to_owned()));
     let told = backup_status::read(&shared.exchange);
     if told.is_none_or(|told| clock::wall_ms().saturating_sub(told.at_ms) > SILENT) {
-        return refuse("`regent archive` does not run beside this member: it has the keys of the store");
+        return refuse("`regent archive` is not running on this member: it holds the keys of the backup repository");
     }
     if !shared.takes_in.load(Ordering::Relaxed) {
         return refuse("the supervisor of this member is older than its agent: restart it first (on Kubernetes: delete the pod)");
@@ -186,7 +190,9 @@ fn see_able(shared: &Shared, cluster: &ClusterView, wish: &RestoreWish) -> Resul
 async fn run(shared: &Shared, wanted: &RestoreRequest) -> Result<String, ActError> {
     let until = Instant::now() + ANSWER;
     let ended = run_while(shared, wanted, || Instant::now() < until).await.map_err(ActError::Conflict)?;
-    ended.ok_or_else(|| ActError::Unavailable("`regent archive` does not answer: is the store slow? Ask again".to_owned()))
+    ended.ok_or_else(|| {
+        ActError::Unavailable("`regent archive` does not answer: the backup repository may be slow; try again".to_owned())
+    })
 }
 
 /// The same for as long as `waits` says; `None`: it goes on.
@@ -195,7 +201,7 @@ pub(crate) async fn run_while(
     wanted: &RestoreRequest,
     waits: impl Fn() -> bool,
 ) -> Result<Option<String>, String> {
-    wanted.ask(&shared.exchange).map_err(|error| format!("cannot ask `regent archive`: {error}"))?;
+    wanted.ask(&shared.exchange).map_err(|error| format!("cannot send the request to `regent archive`: {error}"))?;
     while waits() {
         match RestoreResult::of(&shared.exchange, wanted.id) {
             Some(true) => return Ok(Some(RestoreResult::said(&shared.exchange))),
@@ -214,12 +220,13 @@ async fn give_up(shared: &Arc<Shared>) -> Result<Value, ActError> {
         return upgrade::call_off(shared).await;
     }
     let step = step.filter(|step| step.since.is_none());
-    let step = step.ok_or_else(|| ActError::Conflict("the data are being exchanged: ask again when that is over".to_owned()))?;
-    let (id, error) = (step.id.to_string(), "given up: the cluster has the data that it had".to_owned());
+    let step =
+        step.ok_or_else(|| ActError::Conflict("the data directories are being swapped: try again afterwards".to_owned()))?;
+    let (id, error) = (step.id.to_string(), "cancelled: the cluster's data are unchanged".to_owned());
     Step { over: true, error, ended_ms: clock::wall_ms(), ..step }.write(shared).map_err(ActError::Conflict)?;
     drop(turn);
     forget(shared);
-    Ok(json!({ "message": "the restore that was under way is given up: the cluster has the data that it had", "id": id }))
+    Ok(json!({ "message": "the running restore is cancelled: the cluster's data are unchanged", "id": id }))
 }
 
 /// What was brought back is removed.
@@ -268,7 +275,7 @@ async fn drive(shared: &Shared, mut step: Step) -> Result<(), String> {
         if !step.goes_on(shared) {
             return Ok(());
         }
-        let ticket = step.swap(shared).ticket(&state(shared)).ok_or("this member keeps nothing that the cluster had")?;
+        let ticket = step.swap(shared).ticket(&state(shared)).ok_or("this member has no pre-restore data")?;
         (step.since, step.life) = (Some(ticket.since), ticket.life);
         step.write(shared)?;
     }
@@ -276,7 +283,7 @@ async fn drive(shared: &Shared, mut step: Step) -> Result<(), String> {
 }
 
 fn last_line(said: &str) -> String {
-    said.lines().last().unwrap_or("`regent restore` has failed without a word").to_owned()
+    said.lines().last().unwrap_or("`regent restore` failed without an error message").to_owned()
 }
 
 pub(crate) fn state(shared: &Shared) -> Arc<ClusterState> {
@@ -312,7 +319,7 @@ async fn become_primary(shared: &Shared, step: &Step) -> Result<(), String> {
         }
         sleep(LOOK_AGAIN).await;
     }
-    Err(format!("this member could not take it in within an hour: {why}"))
+    Err(format!("this member could not switch to the new data within an hour: {why}"))
 }
 
 /// Agreed on by all; the member does it ([`regent_core::state::Restoring`]).
@@ -328,8 +335,8 @@ async fn exchange(shared: &Shared, step: &Step) -> Result<(), String> {
             Next::Cancelled => {
                 let told = told(&shared.home, &shared.exchange);
                 let said = told.map(|told| told.said).filter(|said| step.limit_s.is_some() && !said.is_empty());
-                let why = said.map_or_else(|| "the agent's log says why".to_owned(), |said| last_line(&said));
-                return Err(format!("the exchange was called off: the cluster has the data that it had; {why}"));
+                let why = said.map_or_else(|| "see the agent log".to_owned(), |said| last_line(&said));
+                return Err(format!("the data swap was cancelled: the cluster's data are unchanged; {why}"));
             }
             Next::Propose(command) => match shared.consensus().propose(*command, ACT).await {
                 Ok(Applied::Rejected(rejection)) => why = rejection.to_string(),
@@ -342,7 +349,7 @@ async fn exchange(shared: &Shared, step: &Step) -> Result<(), String> {
     if let Some(restoring) = state(shared).restoring.clone() {
         let _stays = shared.consensus().propose(Command::EndRestore { number: restoring.number }, ACT).await;
     }
-    Err(format!("the exchange has not ended in time: {why}"))
+    Err(format!("the data swap timed out: {why}"))
 }
 
 // === impl Step ===

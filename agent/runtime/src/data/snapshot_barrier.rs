@@ -66,7 +66,7 @@ pub(crate) fn keep(shared: &Shared, engine: &Arc<dyn DatabaseEngine>) {
 pub(crate) async fn ask(shared: &Arc<Shared>, cluster: &ClusterView, wish: &Cut) -> Result<Value, ActError> {
     let good = |c: char| c.is_ascii_alphanumeric() || c == '-';
     if wish.id.is_empty() || wish.id.len() > 64 || !wish.id.chars().all(good) {
-        return Err(ActError::Invalid("id: name the snapshot by letters, digits and '-', 64 at most".to_owned()));
+        return Err(ActError::Invalid("id: use at most 64 letters, digits and '-'".to_owned()));
     }
     if wish.over {
         let mut turn = shared.cutting.turn.lock().await;
@@ -76,17 +76,16 @@ pub(crate) async fn ask(shared: &Arc<Shared>, cluster: &ClusterView, wish: &Cut)
         }
         turn.number += 1;
         put(shared, String::new()).await.map_err(ActError::Unavailable)?;
-        return Ok(json!({ "result": "the volume is marked no more" }));
+        return Ok(json!({ "result": "the volume is no longer marked" }));
     }
     let Some(engine) = shared.cutting.engine.get().filter(|_| shared.server_up.load(Relaxed)) else {
-        return Err(ActError::Conflict("no database server runs on this member: ask another one".to_owned()));
+        return Err(ActError::Conflict("no database server runs on this member: use another member".to_owned()));
     };
     // A checkpoint that takes longer, or fails, costs the copy's first start some seconds.
     let _late = engine.prepare_stop(CHECKPOINT).await;
     let caught_up = timeout(CATCH_UP, catch_up(shared, engine.as_ref())).await;
     let (held, clock) = caught_up.map_err(|_| {
-        let words =
-            "this member lacks what was acknowledged some seconds ago, or knows no primary: ask again, or ask another one";
+        let words = "this member lacks recently acknowledged writes, or knows no primary: try again, or use another member";
         ActError::Conflict(words.to_owned())
     })?;
     let me = cluster.members.iter().find(|member| member.id == shared.me);
@@ -180,7 +179,7 @@ impl Marker {
                 return;
             }
             let written =
-                if Instant::now() < until { self.write(&shared).await } else { Err("nobody says that it was cut".to_owned()) };
+                if Instant::now() < until { self.write(&shared).await } else { Err("the snapshot was not confirmed".to_owned()) };
             if let Err(why) = written {
                 tracing::warn!(id = self.mark.id, why, "Stopped writing snapshot markers to the volume");
                 let _stays = put(&shared, String::new()).await;

@@ -38,7 +38,7 @@ pub(crate) fn see_able(shared: &Shared, cluster: &ClusterView, wish: &RestoreWis
     let now = restore::state(shared);
     let is_one = match wish {
         RestoreWish::Upgrade(UpgradeStep::End) => {
-            return Err(ActError::Invalid("an upgrade that has begun ends by itself".to_owned()));
+            return Err(ActError::Invalid("a running upgrade finishes automatically".to_owned()));
         }
         RestoreWish::Upgrade(_) => true,
         RestoreWish::Undo => now.before.is_some_and(|before| now.is_of_other_version(before.life)),
@@ -105,14 +105,14 @@ pub(crate) async fn end(shared: &Shared, state: &watch::Receiver<Arc<ClusterStat
     let mut attempts = 1..ATTEMPTS;
     while let Err(error) = shared.host().ask(ended.clone(), SHORT).await {
         if attempts.next().is_none() {
-            return Err(format!("that the server has ended is not written down: {error}"));
+            return Err(format!("cannot record that the server has stopped: {error}"));
         }
         sleep(Duration::from_secs(1)).await;
     }
     let wanted = restore::wanted(shared, Some(RestoreWish::Upgrade(UpgradeStep::End)), false);
     let ended = restore::run_while(shared, &wanted, || is_upgrade_due(&state.borrow(), shared.me)).await?;
     // Whoever waits for the end of it has what there is removed.
-    ended.map(drop).ok_or_else(|| "the upgrade was called off".to_owned())
+    ended.map(drop).ok_or_else(|| "the upgrade was cancelled".to_owned())
 }
 
 /// A person waits no longer: whoever holds everything serves on, and whoever waits for the end of the upgrade sees that.
@@ -122,8 +122,8 @@ pub(crate) async fn end(shared: &Shared, state: &watch::Receiver<Arc<ClusterStat
 pub(crate) async fn call_off(shared: &Shared) -> Result<Value, ActError> {
     let number = restore::state(shared).restoring.as_ref().map_or(0, |restoring| restoring.number);
     match shared.consensus().propose(Command::EndRestore { number }, SHORT).await {
-        Ok(Applied::Changed) => Ok(json!({ "message": "the upgrade is called off: the cluster has the data that it had" })),
-        Ok(_) => Err(ActError::Conflict("it has ended in this moment: GET /restore tells how".to_owned())),
-        Err(error) => Err(ActError::Unknown(format!("whether the upgrade is called off is not known: {error}"))),
+        Ok(Applied::Changed) => Ok(json!({ "message": "the upgrade is cancelled: the cluster's data are unchanged" })),
+        Ok(_) => Err(ActError::Conflict("the upgrade has just ended: GET /restore shows the result".to_owned())),
+        Err(error) => Err(ActError::Unknown(format!("cannot confirm that the upgrade was cancelled: {error}"))),
     }
 }

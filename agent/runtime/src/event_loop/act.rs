@@ -111,7 +111,7 @@ impl Runtime {
         spawn(async move {
             let outcome = tokio::select! {
                 outcome = operator.run_sync(op) => outcome,
-                () = exited.cancelled() => Err("the server has ended".to_owned()),
+                () = exited.cancelled() => Err("the server has exited".to_owned()),
             };
             shared.send(Event::Member(Box::new(member::Input::SyncOpDone { id, outcome }))).await;
         });
@@ -125,7 +125,7 @@ impl Runtime {
             let killed = ops::kill(&shared).await;
             metrics.fenced("kill", killed.is_some());
             if killed == Some(false) {
-                let reason = format!("was not running when it was to be killed: {reason}");
+                let reason = format!("had already stopped before the kill: {reason}");
                 shared.send(Event::Member(Box::new(member::Input::NotRunning { reason }))).await;
             }
         });

@@ -39,7 +39,7 @@ impl Handler {
         let _turn = self.showing.lock().await;
         match self.ask(event).await {
             Some(view) => PeerReply::Cluster(Box::new(view)),
-            None => PeerReply::Failed("the agent is ending".to_owned()),
+            None => PeerReply::Failed("the agent is shutting down".to_owned()),
         }
     }
 
@@ -51,7 +51,7 @@ impl Handler {
 #[async_trait]
 impl PeerHandler for Handler {
     async fn handle(&self, from: MemberId, request: PeerRequest) -> PeerReply {
-        let forged = |who: MemberId| PeerReply::Failed(format!("{from} speaks for {who}"));
+        let forged = |who: MemberId| PeerReply::Failed(format!("{from} sent a message as {who}"));
         match request {
             PeerRequest::Renew(renew) if renew.from != from => forged(renew.from),
             PeerRequest::Notice(notice) if notice.from != from => forged(notice.from),
@@ -62,7 +62,7 @@ impl PeerHandler for Handler {
             },
             PeerRequest::Order(order) => match self.ask(|reply| Event::Order(order, reply)).await {
                 Some(answer) => PeerReply::Answer(answer),
-                None => PeerReply::Failed("the order was replaced by a newer one".to_owned()),
+                None => PeerReply::Failed("the command was superseded by a newer one".to_owned()),
             },
             PeerRequest::Notice(notice) => match self.ask(|reply| Event::Notice(notice, reply)).await {
                 Some(true) => PeerReply::Done,
@@ -85,7 +85,7 @@ impl PeerHandler for Handler {
             PeerRequest::Join(join) => PeerReply::Join(members::take_in(&self.shared, from, *join).await),
             PeerRequest::MemberStatus => match self.ask(Event::ShowMember).await {
                 Some(view) => PeerReply::Member(Box::new(view)),
-                None => PeerReply::Failed("the agent is ending".to_owned()),
+                None => PeerReply::Failed("the agent is shutting down".to_owned()),
             },
             PeerRequest::ClusterStatus => self.show(Event::ShowCluster).await,
             PeerRequest::PresentStatus => self.show(Event::ShowPresent).await,
@@ -94,7 +94,7 @@ impl PeerHandler for Handler {
             }
             PeerRequest::Passwords { nonce, proof } => passwords::answer(&self.shared, self.engine.as_ref(), nonce, &proof).await,
             PeerRequest::DatabaseCa => database_ca::answer(&self.shared, from).await,
-            PeerRequest::Propose(_) => PeerReply::Failed("proposals are answered by the consensus".to_owned()),
+            PeerRequest::Propose(_) => PeerReply::Failed("proposals are handled by the Raft layer".to_owned()),
         }
     }
 

@@ -104,7 +104,7 @@ impl Listener {
         let verdict = self.engine.as_ref().filter(|_| starting).map(|engine| versions::judge_log(engine.kind(), &exited.tail));
         let reason = match (exited.code, exited.signal) {
             _ if let Some(verdict) = verdict.filter(|verdict| verdict.refuses(false)) => verdict.message,
-            _ if exited.by_switch => "the lease was over: killed by the supervisor".to_owned(),
+            _ if exited.by_switch => "the lease expired: killed by the supervisor".to_owned(),
             (Some(code), _) => {
                 let ports = match self.ports {
                     [port, 0] => format!("port {port}"),
@@ -112,8 +112,8 @@ impl Listener {
                 };
                 format!("the server exited with {code}: {}", exit_diagnosis::of(&exited.tail, starting, &ports))
             }
-            (_, Some(signal)) => format!("the server was ended by signal {signal}"),
-            _ => "the server ended".to_owned(),
+            (_, Some(signal)) => format!("the server was terminated by signal {signal}"),
+            _ => "the server exited".to_owned(),
         };
         tracing::warn!(reason, "Server ended");
         if exited.code != Some(0) {

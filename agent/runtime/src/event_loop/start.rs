@@ -57,7 +57,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
     let config = Arc::new(config);
     regent_node::ports::keep(config.server_ports());
     crate::tick::agree(&config.cluster);
-    std::fs::create_dir_all(&config.directory).with_context(|| format!("cannot make {}", config.directory.display()))?;
+    std::fs::create_dir_all(&config.directory).with_context(|| format!("cannot create {}", config.directory.display()))?;
     disk_reserve::open(&config.directory);
     // Whatever else is wrong with the settings shows before a cluster is asked for anything.
     check(&config)?;
@@ -322,7 +322,7 @@ fn watch_failure(consensus: &Consensus, shared: &Arc<Shared>) {
 
 /// Fences, and ends the process: a promise that cannot be kept must not be made.
 pub(crate) async fn die(shared: &Shared, reason: &str) -> ! {
-    tracing::error!(reason, "The agent cannot go on; fencing the server");
+    tracing::error!(reason, "The agent cannot continue; fencing the server");
     if shared.host.get().is_some() {
         crate::server::ops::kill(shared).await;
     }

@@ -103,7 +103,7 @@ impl Runtime {
         }
         let mut status = match leader {
             None => "no Raft leader: no majority of the agents is connected".to_owned(),
-            Some(leader) => format!("the leader {leader} has not told yet"),
+            Some(leader) => format!("no status from the Raft leader {leader} yet"),
         };
         if let Some((_, coordinator)) = &self.coordinator {
             coordinator.status().clone_into(&mut status);
@@ -290,13 +290,13 @@ fn warnings(id: MemberId, report: &Report, state: &ClusterState) -> Vec<String> 
         let seconds = report.clock_ahead_ms / 1000;
         let word = if seconds < 0 { "behind" } else { "ahead of" };
         words.push(format!(
-            "the clock of {id} is {} s {word} the leader's: have both machines synchronise their time",
+            "the clock of {id} is {} s {word} the leader's: synchronise the clocks of both hosts",
             seconds.unsigned_abs()
         ));
     }
     let left = report.certificate.as_ref().map(|certificate| certificate.ends.saturating_sub(clock::wall_ms() / 1000) / 86_400);
     if let Some(days) = left.filter(|days| *days < ENDS_SOON) {
-        words.push(format!("the certificate of {id}, or its CA, ends in {days} days: `regentctl certs rotate` makes new ones"));
+        words.push(format!("the certificate of {id}, or its CA, expires in {days} days: renew it with `regentctl certs rotate`"));
     }
     words
 }

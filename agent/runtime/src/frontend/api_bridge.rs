@@ -98,7 +98,7 @@ impl<B: Backend + 'static> Backend for ApiBridge<B> {
 
 /// It may have been done.
 fn ends() -> ActError {
-    ActError::Unknown("this agent ends: look at another member before you ask again".to_owned())
+    ActError::Unknown("this agent is shutting down: check the status on another member before you retry".to_owned())
 }
 
 impl<T> Drop for Errand<T> {

@@ -229,7 +229,7 @@ impl Backend for AgentBackend {
         let (home, exchange) = (self.shared.home.clone(), self.shared.exchange.clone());
         let told = tokio::task::spawn_blocking(move || restore::told(&home, &exchange));
         let told = timeout(ASK, told).await.ok().and_then(Result::ok);
-        told.ok_or_else(|| ActError::Unavailable("the disk of this member does not answer in time: ask again".to_owned()))
+        told.ok_or_else(|| ActError::Unavailable("disk I/O timed out on this member: try again".to_owned()))
     }
 
     async fn act(&self, action: Action) -> Result<Value, ActError> {

@@ -83,11 +83,11 @@ impl Conditions {
         }
         match error {
             Some(error) => {
-                tracing::warn!(?source, %error, "Needs a human");
+                tracing::warn!(?source, %error, "Needs attention");
                 found.insert(source, error.clone());
             }
             None => {
-                tracing::info!(?source, was = before.map(Fault::as_str), "Is well again");
+                tracing::info!(?source, was = before.map(Fault::as_str), "Condition resolved");
                 found.remove(&source);
             }
         }

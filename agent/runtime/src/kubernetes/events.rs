@@ -65,7 +65,7 @@ fn of_entry(state: &ClusterState, entry: &HistoryEntry) -> Happening {
     let name = |id: MemberId| state.members.get(&id).map_or_else(|| id.to_string(), |info| info.name.clone());
     let (me, epoch) = (name(entry.member), entry.epoch);
     if entry.outcome == Outcome::Failed {
-        let note = format!("{me} was appointed in {epoch} and did not become writable");
+        let note = format!("{me} was selected as primary in {epoch} and did not become writable");
         return Happening::warning("FailoverFailed", "Appoint", note);
     }
     let former = entry.former.map_or_else(|| "nobody".to_owned(), name);
@@ -99,12 +99,12 @@ fn of_entry(state: &ClusterState, entry: &HistoryEntry) -> Happening {
 
 fn words(reason: AppointReason) -> &'static str {
     match reason {
-        AppointReason::Crash => "The server ended",
+        AppointReason::Crash => "The server exited",
         AppointReason::Unhealthy => "The server's health checks failed",
-        AppointReason::Silent => "The member was silent",
-        AppointReason::NotServing => "The appointed member did not serve in time",
-        AppointReason::Forced => "Asked for, loss of data accepted",
-        AppointReason::Bootstrap | AppointReason::Switchover | AppointReason::Restart => "Asked for",
+        AppointReason::Silent => "The member was unreachable",
+        AppointReason::NotServing => "The selected member did not become writable in time",
+        AppointReason::Forced => "Requested, loss of data accepted",
+        AppointReason::Bootstrap | AppointReason::Switchover | AppointReason::Restart => "Requested",
     }
 }
 

@@ -102,7 +102,7 @@ pub(crate) async fn find_place(config: &Arc<Config>, figures: &Arc<Metrics>, log
         match (round.taken, round.never) {
             (Some((_, peers)), _) => return Ok(place(id, true, tls, peers)),
             (None, Some(why)) if config.join.is_empty() => {
-                bail!("{why}; give it `join` with the other members' peer addresses, and it joins by itself")
+                bail!("{why}; set `join` to the other members' peer addresses, and it joins automatically")
             }
             (None, Some(why)) => tracing::warn!(why, "This directory is new to the cluster: joining as a new member"),
             (None, None) => return Ok(place(id, false, tls, BTreeMap::new())),
@@ -123,7 +123,7 @@ async fn join(config: &Arc<Config>, directory: u64, figures: &Arc<Metrics>, logs
     loop {
         let round = asker.round(&[]).await;
         if let Some((id, peers)) = round.taken {
-            tracing::info!(member = %id, "Taken into the cluster");
+            tracing::info!(member = %id, "Admitted to the cluster");
             if let Some(api) = api {
                 api.shutdown().await;
             }
@@ -141,7 +141,7 @@ async fn join(config: &Arc<Config>, directory: u64, figures: &Arc<Metrics>, logs
             api = Some(backend::serve(config, certificates, backend, Arc::clone(figures))?);
         }
         if said.as_ref().is_none_or(|(words, at)| *words != waits || at.elapsed() > SAY_AGAIN) {
-            tracing::info!(waits, "Waits to be taken into the cluster");
+            tracing::info!(waits, "Waiting for admission to the cluster");
             said = Some((waits, Instant::now()));
         }
         sleep(ASK_AGAIN * 2).await;
@@ -224,7 +224,7 @@ impl Round {
     }
 
     fn words(&self) -> String {
-        if self.waits.is_empty() { "nobody to ask".to_owned() } else { self.waits.join("; ") }
+        if self.waits.is_empty() { "no peer to contact".to_owned() } else { self.waits.join("; ") }
     }
 }
 
@@ -248,7 +248,7 @@ pub(crate) fn belong(config: &Arc<Config>, place: &Membership, shared: &Arc<Shar
             if let Some((_, peers)) = &round.taken {
                 consensus.learn_addresses(peers);
                 if !admitted && let Err(error) = consensus.admit().await {
-                    die(&shared, &format!("cannot note that this member was taken in: {error}")).await;
+                    die(&shared, &format!("cannot record this member's admission: {error}")).await;
                 }
             } else if let Some(why) = &round.never {
                 if round.removed && returns {
@@ -260,7 +260,7 @@ pub(crate) fn belong(config: &Arc<Config>, place: &Membership, shared: &Arc<Shar
             if founds && consensus.metrics().voters.is_empty() && may_found(&config, &shared, &round, begun) {
                 found(&config, &shared).await;
             }
-            tracing::debug!(?round, "Asked around");
+            tracing::debug!(?round, "Queried the peers");
             match admitted && !founds {
                 true => tick::rest(LOOK).await,
                 false => sleep(ASK_AGAIN).await,

@@ -200,7 +200,7 @@ pub(crate) fn keep_promises(directory: &Path, records: &RecordFile) -> anyhow::R
     let Some(removed) = noted(directory)? else { return Ok(()) };
     records.inherit(removed.0).map_err(|message| anyhow!(message))?;
     std::fs::remove_file(directory.join(NOTE))
-        .with_context(|| format!("cannot remove the note {NOTE} in {}", directory.display()))
+        .with_context(|| format!("cannot remove the marker file {NOTE} in {}", directory.display()))
 }
 
 #[cfg(test)]

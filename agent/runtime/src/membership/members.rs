@@ -58,16 +58,16 @@ fn never(state: &ClusterState, join: &Join) -> Option<JoinReply> {
     let id = join.id?;
     if state.is_spent(id) || state.is_given_up(id) {
         return Some(JoinReply::Removed(format!(
-            "{id} was removed from the cluster, or its id is spent (all up to {} are): empty this member's `directory`, and let it join as \
-             a new member, with a certificate for a new id if it has one of its own",
+            "{id} was removed from the cluster, or its id cannot be reused (ids up to {} cannot): empty this member's \
+             `directory`, and let it join as a new member, with a certificate for a new id if it has one of its own",
             state.highest_id()
         )));
     }
     let bound = state.directories.get(&id)?;
     (*bound != join.directory).then(|| {
         JoinReply::Never(format!(
-            "{id} is bound to a Raft directory that is not this one: it was emptied or copied, and must not vote as {id}; \
-             let it join as a new member (`regentctl member remove {id}` gives up the old one)"
+            "{id} is bound to a different Raft directory: this one was emptied or copied, and must not vote as {id}; let it \
+             join as a new member (`regentctl member remove {id}` removes the old one)"
         ))
     })
 }
@@ -79,7 +79,7 @@ async fn decide(shared: &Shared, state: &ClusterState, join: Join) -> JoinReply 
         return JoinReply::Never(format!("this cluster is {}, the member is {}", created.engine, join.engine));
     }
     if (!state.settings.are_plain() && !join.reads_all_settings) || (state.settings.max_backlog_ms > 0 && !join.brakes) {
-        let why = "its agent is too old for this cluster's log, which has settings that it does not know: upgrade the agent";
+        let why = "its agent is too old for the settings in this cluster's Raft log: upgrade the agent";
         return JoinReply::NotYet(why.to_owned());
     }
     let raft = shared.consensus().metrics();
@@ -90,7 +90,7 @@ async fn decide(shared: &Shared, state: &ClusterState, join: Join) -> JoinReply 
         }
         (Some(bound), _) => bound,
         (None, Some(id)) if raft.voters.contains(&id) || raft.learners.contains(&id) => {
-            return JoinReply::Never(format!("{id} takes part with another Raft directory: let this one join as a new member"));
+            return JoinReply::Never(format!("{id} is active with another Raft directory: let this one join as a new member"));
         }
         (None, Some(id)) if state.members.contains_key(&id) => id,
         (None, asked) => {
@@ -120,7 +120,7 @@ async fn decide(shared: &Shared, state: &ClusterState, join: Join) -> JoinReply 
 fn of_another_set(set: &str, name: &str) -> Option<String> {
     let its = name.rsplit_once('-').map_or(name, |(its, _)| its);
     (its != set).then(|| {
-        format!("this cluster is that of StatefulSet {set}: give {its} another name of a cluster by the pods' label regent.dev/cluster")
+        format!("this cluster belongs to StatefulSet {set}: give {its} another cluster name in the pod label regent.dev/cluster")
     })
 }
 
@@ -128,7 +128,7 @@ fn of_another_set(set: &str, name: &str) -> Option<String> {
 fn place_taken(shared: &Shared, state: &ClusterState, join: &Join) -> Option<String> {
     let elected = shared.consensus().leadership().borrow().since;
     if elected.elapsed() < state.settings.silence() * 2 {
-        return Some("the leader was elected a moment ago and does not know yet who is there".to_owned());
+        return Some("the Raft leader was just elected and does not know yet which members are reachable".to_owned());
     }
     let connected = connected(shared, state);
     let other = state.members.iter().find(|(id, info)| connected.contains(id) && info.is_same_place(&join.info));
@@ -263,7 +263,7 @@ async fn perform(shared: &Shared, state: &ClusterState, step: &Step) -> Result<(
                 Ok(Ok(Applied::Rejected(rejection))) => Err(rejection.to_string()),
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(error)) => Err(error.to_string()),
-                Err(_) => Err("not agreed on in time".to_owned()),
+                Err(_) => Err("the Raft commit timed out".to_owned()),
             }
         }
     }

@@ -43,7 +43,7 @@ impl Newcomer {
 
     fn status(&self) -> String {
         let asked = self.asked.read().unwrap_or_else(PoisonError::into_inner);
-        format!("belongs to no cluster yet, waits to be taken in: {}", asked.why)
+        format!("belongs to no cluster yet, waiting for admission: {}", asked.why)
     }
 }
 

@@ -72,7 +72,7 @@ impl Lost {
         let shared = Arc::clone(shared);
         tokio::spawn(async move {
             sleep(ANSWER).await;
-            let why = "the others were given up for lost: the next start goes on without them";
+            let why = "the other members were declared lost: the next start continues without them";
             if shared.serving.load(Ordering::Relaxed) {
                 die(&shared, why).await;
             }
@@ -85,9 +85,7 @@ impl Lost {
 
     fn read(path: &Path) -> anyhow::Result<Option<Self>> {
         match fs::read(path) {
-            Ok(bytes) => {
-                serde_json::from_slice(&bytes).map(Some).with_context(|| format!("cannot understand {}", path.display()))
-            }
+            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).with_context(|| format!("cannot parse {}", path.display())),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
         }
@@ -101,7 +99,7 @@ pub(crate) async fn obey(config: &Config, place: &Membership) -> anyhow::Result<
     if let Err(why) = lost.check_unreachable().await {
         tracing::warn!(why, "Cancelled the recovery from quorum loss: a member declared lost is reachable again");
     } else {
-        tracing::warn!(?lost, "Goes on alone: the others were given up for lost");
+        tracing::warn!(?lost, "Recovering from quorum loss: the other members were declared lost");
         let address = config.own_info().peer_address;
         regent_consensus::go_on_alone(&raft_dir(config), place.id, &config.cluster, &address, lost.highest).await?;
     }

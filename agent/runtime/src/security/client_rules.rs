@@ -44,7 +44,8 @@ impl RulesStatus {
         let names: Vec<String> = differ.map(|(member, _)| member.to_string()).collect();
         (serves && !names.is_empty()).then(|| {
             format!(
-                "other rules for clients count on {}: after a failover other people get in; give all members the same database.client_rules",
+                "client authentication rules differ on {}: a failover would change who can connect; give all members the same \
+                 database.client_rules",
                 names.join(", ")
             )
         })
@@ -71,7 +72,7 @@ impl Prober {
                     self.shared.conditions.note(Source::Clients, admission.trouble.as_ref());
                     self.shared.clients.rules().own = admission.print;
                 }
-                Err(error) => tracing::debug!(%error, "Whom the server lets in is not known"),
+                Err(error) => tracing::debug!(%error, "Cannot determine the server's client authentication rules"),
             }
         }
     }

@@ -121,7 +121,7 @@ impl Rotation {
         let Some(wanted) = wanted(&own).await else { return Ok(String::new()) };
         let serves = self.shared.serving.load(Relaxed);
         if let Err(why) = check_member(self.engine.kind(), &wanted[1]) {
-            return Ok(format!("{why}: put another one first in the file of all members; nothing was changed"));
+            return Ok(format!("{why}: put a different password first in the file on all members; nothing was changed"));
         }
         // Its predecessor may have changed them, and no more.
         self.untidy |= serves && !self.served;
@@ -133,7 +133,7 @@ impl Rotation {
             (true, false) => self.change(&own, &wanted).await,
             (true, true) => {
                 if let Err(error) = self.tidy(&wanted).await {
-                    tracing::debug!(%error, "Old passwords of Regent's accounts are good still");
+                    tracing::debug!(%error, "Old passwords of Regent's accounts are still valid");
                 }
                 Ok(String::new())
             }
@@ -148,7 +148,7 @@ impl Rotation {
 
     /// On the primary, once any other member could be the next one.
     async fn change(&mut self, own: &[Secret; 2], wanted: &[String; 2]) -> Result<String, EngineError> {
-        let lacks = self.lacking(wanted, |has| has.knows, "has other ones in its password files").await;
+        let lacks = self.lacking(wanted, |has| has.knows, "has different passwords in its files").await;
         if !lacks.is_empty() {
             return Ok(pending(&format!("wait for all members to have them: {}", lacks.join("; "))));
         }
@@ -164,7 +164,7 @@ impl Rotation {
     async fn tidy(&mut self, wanted: &[String; 2]) -> Result<(), EngineError> {
         if self.untidy && self.engine.passwords().keeps_old() && self.lacking(wanted, |has| has.uses, "").await.is_empty() {
             self.engine.passwords().forget(SQL).await?;
-            tracing::debug!("No old password of Regent's accounts is good any more");
+            tracing::debug!("Old passwords of Regent's accounts are no longer valid");
             self.untidy = false;
         }
         Ok(())

@@ -146,8 +146,8 @@ pub(crate) async fn meet(shared: &Shared, engine: &dyn DatabaseEngine, member: M
         ask(shared, engine, member).await;
     }
     if !engine.wire().knows(member) {
-        let detail = format!("{member} does not tell yet by what its server is verified");
-        return Err(EngineError::new("meet another member's server", Fault::Refused, detail));
+        let detail = format!("{member} has not reported its server certificate yet");
+        return Err(EngineError::new("trust another member's server", Fault::Refused, detail));
     }
     if !shared.server_up.load(Ordering::Relaxed) {
         // Its next start writes them.
@@ -330,7 +330,7 @@ impl TlsManager {
                 let mut told = self.certifier.judge(&shown);
                 let own = shown.is_of(&self.certifier.authority);
                 if !own && told.trouble.is_empty() && shown.ends_within(SAY_SO) {
-                    "its server's certificate ends within 30 days: renew it".clone_into(&mut told.trouble);
+                    "its server's certificate expires within 30 days: renew it".clone_into(&mut told.trouble);
                 }
                 told.numbered = self.shared.wire.view().is_some_and(|before| before.numbered);
                 self.shared.wire.tell(told.clone());
@@ -348,7 +348,7 @@ impl TlsManager {
                 }
             }
             Err(error) => {
-                tracing::debug!(%error, "The server does not show its certificate");
+                tracing::debug!(%error, "The server does not present its certificate");
                 self.failed = Some(Instant::now());
                 // Whoever waits to follow goes on without: it says so.
                 if self.shared.wire.view().is_some_and(|told| !told.known) && self.begun.elapsed() > WAITED {
@@ -429,7 +429,7 @@ impl TlsManager {
         match self.engine.demand_tls(self.shared.host(), demand, SERVER).await {
             Ok(()) => self.demanded = Some((demand, Instant::now())),
             Err(error) => {
-                tracing::debug!(%error, demand, "How members are let in stays as it was");
+                tracing::debug!(%error, demand, "The TLS requirement for member accounts was not changed");
                 sleep(LOOK_SOON).await;
             }
         }
@@ -444,7 +444,7 @@ impl TlsManager {
             let so = if told.pin.is_empty() {
                 "so other members cannot verify it: give it one that does, or restart it once"
             } else {
-                "so other members know it by their agents alone: give it one that does"
+                "so other members can verify it only through their agents: give it one that does"
             };
             warnings.push(format!("its server's certificate does not name {}, {so}", self.certifier.address));
         }
@@ -457,7 +457,7 @@ impl TlsManager {
             .collect();
         if self.shared.serving.load(Ordering::Relaxed) && !older.is_empty() {
             warnings.push(format!(
-                "replication may go without TLS until the agent of {} is upgraded: it does not verify other members' servers",
+                "replication may run without TLS until the agent of {} is upgraded: it does not verify other members' servers",
                 older.join(", ")
             ));
         }

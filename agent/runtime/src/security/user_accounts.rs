@@ -80,7 +80,7 @@ fn first_passwords(config: &Config) -> Vec<(String, PathBuf)> {
 /// Gives an account another password; only where the server serves.
 pub(crate) async fn renew(shared: &Shared, wish: &NewPassword) -> Result<Value, ActError> {
     let Some(engine) = shared.people.engine.get().filter(|_| shared.serving.load(Relaxed)) else {
-        return Err(ActError::Unavailable("this member is not the primary: ask that one".to_owned()));
+        return Err(ActError::Unavailable("this member is not the primary: send the request to the primary".to_owned()));
     };
     let now = now();
     let asked = regent_engine::NewPassword {
@@ -101,6 +101,6 @@ pub(crate) async fn renew(shared: &Shared, wish: &NewPassword) -> Result<Value, 
         }
         Err(error) if error.fault == Fault::Missing => Err(ActError::Invalid(error.detail)),
         Err(error) if error.fault.is_refusal() => Err(ActError::Conflict(error.detail)),
-        Err(error) => Err(ActError::Unknown(format!("{error}: ask for the same once more"))),
+        Err(error) => Err(ActError::Unknown(format!("{error}: repeat the same request"))),
     }
 }

@@ -68,8 +68,8 @@ pub(crate) async fn fetch(
     if engine.donation(&fifo).is_none() {
         return Ok(None);
     }
-    let error = |detail: String| EngineError::new("fetch a copy", Fault::Unreachable, detail);
-    make_fifo(&fifo).map_err(|failure| error(format!("cannot make {}: {failure}", fifo.display())))?;
+    let error = |detail: String| EngineError::new("fetch a clone", Fault::Unreachable, detail);
+    make_fifo(&fifo).map_err(|failure| error(format!("cannot create {}: {failure}", fifo.display())))?;
     let mut donation =
         shared.consensus().fetch_donation(donor, Duration::from_secs(10)).await.map_err(|failure| error(failure.to_string()))?;
     let path = fifo.clone();
@@ -83,7 +83,7 @@ pub(crate) async fn fetch(
         }
         .await;
         if let Err(error) = pumped {
-            tracing::warn!(%error, "The copy's stream broke");
+            tracing::warn!(%error, "The clone stream broke");
         }
     });
     Ok(Some(Pump { fifo, task }))
@@ -96,20 +96,20 @@ pub(crate) async fn donate(
     to: MemberId,
 ) -> Result<mpsc::Receiver<io::Result<Bytes>>, String> {
     let fifo = fifo_path(&shared.run_dir, "donate");
-    let Some(job) = engine.donation(&fifo) else { return Err("this engine's servers serve copies themselves".to_owned()) };
+    let Some(job) = engine.donation(&fifo) else { return Err("this engine clones directly from the server".to_owned()) };
     // The supervisor runs one job at a time: who comes second is told so at once instead of waiting for a stream.
-    let giving = Giving::begin(&shared, &fifo).ok_or("another copy is being given: ask again later")?;
+    let giving = Giving::begin(&shared, &fifo).ok_or("the donor is serving another clone: try again later")?;
     // A tool that meets a server which is still starting may wait for it, and hold the receiver of the copy up meanwhile.
     if let Err(error) = engine.status(ANSWERS).await {
-        return Err(format!("the server does not answer, ask again later: {error}"));
+        return Err(format!("the server does not answer, try again later: {error}"));
     }
     if let Err(error) = make_fifo(&fifo) {
-        return Err(format!("cannot make {}: {error}", fifo.display()));
+        return Err(format!("cannot create {}: {error}", fifo.display()));
     }
     // Pipe and socket even the flow out; what stood in line here would stay with the agent for good.
     let (sender, chunks) = mpsc::channel(1);
     if let Err(error) = engine.donates(true, PREPARES).await {
-        return Err(format!("the server gives no copy now, ask again later: {error}"));
+        return Err(format!("the server cannot serve a clone now, try again later: {error}"));
     }
     tracing::info!(%to, "Streaming a clone to a member");
     tokio::spawn(async move {
@@ -119,7 +119,7 @@ pub(crate) async fn donate(
         let failure = match (&read, &done) {
             (Err(error), _) => Some(format!("the stream broke: {error}")),
             (_, Ok(Done::JobDone { code: 0, .. })) => None,
-            (_, Ok(Done::JobDone { code, tail })) => Some(format!("the tool ended with {code}: {tail}")),
+            (_, Ok(Done::JobDone { code, tail })) => Some(format!("the clone tool exited with {code}: {tail}")),
             (_, Ok(other)) => Some(format!("unexpected reply {other:?}")),
             (_, Err(error)) => Some(error.to_string()),
         };
@@ -127,7 +127,7 @@ pub(crate) async fn donate(
             tracing::warn!(%error, "This replica may apply more slowly until replication is reconfigured");
         }
         if let Some(failure) = failure {
-            tracing::warn!(failure, "The copy failed");
+            tracing::warn!(failure, "The clone failed");
             let _gone = sender.send(Err(io::Error::other(failure))).await;
         }
         drop(giving);
@@ -174,7 +174,7 @@ async fn read_fifo(fifo: &Path, sender: mpsc::Sender<io::Result<Bytes>>) -> io::
         }
         any = true;
         if sender.send(Ok(Bytes::copy_from_slice(&buffer[..length]))).await.is_err() {
-            return Err(io::Error::other("the other side is gone"));
+            return Err(io::Error::other("the peer disconnected"));
         }
     }
 }

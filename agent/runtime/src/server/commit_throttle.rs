@@ -19,7 +19,7 @@ impl Prober {
         loop {
             let delay = *wanted.borrow_and_update();
             if std::mem::replace(&mut was_zero, delay.is_zero()) && !delay.is_zero() {
-                tracing::warn!("Replicas apply less than this primary writes: commits are slowed down (max_backlog_ms)");
+                tracing::warn!("Replicas apply more slowly than this primary writes: commits are slowed down (max_backlog_ms)");
             }
             let is_set = self.delay_commits(delay).await;
             tokio::select! {
@@ -35,6 +35,6 @@ impl Prober {
         }
         let Some(binlog) = self.engine.binlog_replication() else { return true };
         let set = binlog.delay_commits(delay, self.deadline()).await;
-        set.inspect_err(|error| tracing::debug!(%error, "The delay of commits may be as it was")).is_ok()
+        set.inspect_err(|error| tracing::debug!(%error, "The commit delay may not have been updated")).is_ok()
     }
 }

@@ -29,7 +29,7 @@ impl Prober {
             }
             let counts = self.engine.counts(looks.is_multiple_of(SIZES), DEADLINE).await;
             if let Err(error) = &counts {
-                tracing::debug!(%error, "The server does not tell what it counts");
+                tracing::debug!(%error, "Cannot read the server's counters");
             }
             self.shared.conditions.metrics().database.take(counts.ok().as_ref());
             looks = looks.wrapping_add(1);

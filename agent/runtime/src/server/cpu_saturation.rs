@@ -74,7 +74,7 @@ impl Prober {
                     without = 0;
                     self.shared.send(Event::Member(Box::new(Input::Crowded))).await;
                     if !crowd.is_there.swap(true, Ordering::Relaxed) {
-                        tracing::warn!("The server answers late, for its threads wait for processors: it is given more time");
+                        tracing::warn!("The server responds slowly because of CPU saturation: extending the probe deadlines");
                     }
                 }
                 sleep(self.usual_deadline()).await;

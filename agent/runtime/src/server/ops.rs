@@ -62,7 +62,7 @@ impl Operator {
         let result = if bounded {
             tokio::select! {
                 result = work => result,
-                () = exited.cancelled() => Err(EngineError::new(name, Fault::Unreachable, "the server has ended")),
+                () = exited.cancelled() => Err(EngineError::new(name, Fault::Unreachable, "the server has exited")),
             }
         } else {
             work.await
@@ -120,7 +120,7 @@ impl Operator {
             };
         }
         let (reason, refused) = match exchanged {
-            Ok(Done::Absent) => ("there are no data to take in".to_owned(), true),
+            Ok(Done::Absent) => ("there are no restored data to swap in".to_owned(), true),
             Ok(_) => return OpOutcome::Done,
             Err(error) => (error.to_string(), false),
         };
@@ -191,7 +191,7 @@ impl Operator {
 
     /// The server outside that takes the writes.
     fn outside(&self) -> Result<Box<dyn regent_engine::ExternalServer>, EngineError> {
-        let refused = || EngineError::new("find the server outside", Fault::Refused, "this member cannot follow one");
+        let refused = || EngineError::new("find the source server", Fault::Refused, "this member cannot replicate from one");
         let place = self.shared.outside.as_ref().ok_or_else(refused)?.reach(&*self.engine)?;
         self.engine.outside(&place).ok_or_else(refused)
     }

@@ -267,7 +267,7 @@ impl Prober {
             }
             match self.engine.review(REVIEW).await {
                 Err(error) if error.fault == Fault::Diverged => self.comes_back(&error).await,
-                Err(error) if !REVIEWED.contains(&error.fault) => tracing::debug!(%error, "The databases were not looked at"),
+                Err(error) if !REVIEWED.contains(&error.fault) => tracing::debug!(%error, "Cannot inspect the databases"),
                 found => {
                     self.shared.outgrown.send_replace(None);
                     self.shared.conditions.note(Source::Review, found.as_ref().err());
@@ -286,8 +286,8 @@ impl Prober {
         let may = may && !self.shared.serving.load(Ordering::Relaxed);
         tracing::warn!(%error, may, "The server version is older than its data; a replica is recloned if that is safe");
         let warning = format!(
-            "{} is newer than its server, and procedures, events or accounts may fail: start the newer server again, or have it copied \
-             from a member that is not so (`regentctl reinit`)",
+            "{} is newer than its server, and procedures, events or accounts may fail: start the newer server again, or \
+             reclone it from an unaffected member (`regentctl reinit`)",
             error.detail
         );
         self.shared.outgrown.send_replace(Some(warning).filter(|_| !may));
@@ -329,7 +329,7 @@ impl Prober {
             && let Some(binlog) = self.engine.binlog_replication()
             && let Err(error) = binlog.keep_places(self.shared.shut_out.load(Ordering::Relaxed), self.deadline()).await
         {
-            tracing::debug!(%error, "Replicas may find no place");
+            tracing::debug!(%error, "Cannot reserve connection slots for replicas");
         }
     }
 

@@ -63,7 +63,8 @@ impl Standby {
         let outcome = asked.map_or_else(|error| error.to_string(), |applied| applied.to_string());
         tracing::warn!(address, outcome, "The other site had a primary while this one was down; stopping writes on this site");
         format!(
-            "{address} of the other site has served while this one was away: this one stops taking writes, and keeps what it holds"
+            "{address} of the other site was primary while this site was down: this site stops accepting writes and keeps its \
+             data"
         )
     }
 
@@ -85,17 +86,18 @@ impl Standby {
                     tracing::warn!(address, "Fenced the source server, which was declared lost and is reachable again");
                     open = false;
                 }
-                Err(error) => tracing::error!(%error, "The old server came back, and is not closed"),
+                Err(error) => tracing::error!(%error, "The former source server is back and is not fenced"),
             }
         } else if !open
             && let Ok(outside) = self.outside()
             && let Err(error) = outside.keep_out(LOOK).await
         {
-            tracing::trace!(%error, "The old server is away");
+            tracing::trace!(%error, "The former source server is unreachable");
         }
         let words = || {
             format!(
-                "the old server {address} takes writes again, which this cluster never gets: stop it for good, and take `move_in` out of the settings"
+                "the former source server {address} accepts writes again, which this cluster never receives: stop it \
+                 permanently, and remove `move_in` from the configuration"
             )
         };
         if let Some(known) = &self.shared.outside {

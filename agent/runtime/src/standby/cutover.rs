@@ -28,7 +28,7 @@ impl Standby {
             Order::Demote { epoch, .. } => self.close(epoch).await,
             // It is opened by what was agreed on, not by an order.
             Order::Promote { .. } => Some(Answer::Accepted),
-            _ => Some(Answer::Refused { reason: "the server outside takes no such order".to_owned() }),
+            _ => Some(Answer::Refused { reason: "the source server does not support this command".to_owned() }),
         }
     }
 
@@ -43,12 +43,12 @@ impl Standby {
     pub(super) async fn shut(&self, permit: &dyn Permit) -> Result<Position, EngineError> {
         let Some((_, site)) = self.known() else { return self.outside()?.close(permit, CHANGE).await };
         let closed = site.hand_over(&self.cluster_id(), permit).await;
-        closed.map(|to| to.held).map_err(|error| refused("close the other site", &error))
+        closed.map(|to| to.held).map_err(|error| refused("fence the other site", &error))
     }
 
     pub(super) async fn open(&self, permit: &dyn Permit) -> Result<(), EngineError> {
         let Some((_, site)) = self.known() else { return self.outside()?.open(permit, CHANGE).await };
-        site.take_back(&self.cluster_id(), permit).await.map_err(|error| refused("open the other site", &error))
+        site.take_back(&self.cluster_id(), permit).await.map_err(|error| refused("unfence the other site", &error))
     }
 
     async fn close(&self, epoch: Epoch) -> Option<Answer> {
@@ -59,7 +59,8 @@ impl Standby {
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
         // If this attempt failed nobody could tell what it had closed from what this cluster gave away.
         if standby::unconfirmed_hand_over(&state).is_some() {
-            let reason = "the leader of the other site has not said yet that it serves: ask again in a moment".to_owned();
+            let reason =
+                "the Raft leader of the other site has not reported a writable primary yet: try again shortly".to_owned();
             return Some(Answer::Refused { reason });
         }
         if self.known().is_some()

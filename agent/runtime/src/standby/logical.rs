@@ -41,7 +41,7 @@ pub(crate) struct MovingIn {
 pub(crate) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, move_in: &MoveIn) {
     let place = match move_in.anchors().and_then(|_| move_in.place()) {
         Ok(place) => place,
-        Err(why) => return shared.moving_in.say(Some(format!("{why}: mend that and restart the agent, or take `move_in` out"))),
+        Err(why) => return shared.moving_in.say(Some(format!("{why}: fix that and restart the agent, or remove `move_in`"))),
     };
     let _first = shared.moving_in.mover.set(Mutex::new(Migration::new(engine, place)));
     let shared = Arc::clone(shared);
@@ -75,7 +75,7 @@ async fn turns(shared: &Shared) {
     loop {
         let turned = mover.lock().await.turn(shared).await;
         let pause = turned.unwrap_or_else(|error| {
-            let words = Some(format!("moving in: {error}"));
+            let words = Some(format!("online migration: {error}"));
             if shared.moving_in.warning() != words {
                 tracing::warn!(%error, "The online migration is stalled");
             }

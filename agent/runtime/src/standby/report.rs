@@ -23,7 +23,7 @@ const LISTENS: Duration = Duration::from_secs(1);
 const EXAMINE_AGAIN: Duration = Duration::from_secs(5);
 
 /// The accounts by which members copy may never have been made there, and cannot be while it is closed.
-const TOO_EARLY: &str = "it was closed before a member had a copy: open it until all members follow";
+const TOO_EARLY: &str = "it was fenced before a member had cloned it: unfence it until all members replicate";
 
 /// Whether a member has a copy, as far as the leader has heard. One whose server starts has.
 fn is_followed(view: &ClusterView) -> bool {
@@ -58,14 +58,14 @@ impl Standby {
                     }
                     if !serves {
                         report.server = ServerStatus::Unhealthy;
-                        report.trouble = format!("nobody takes writes at the other site: {}", view.status);
+                        report.trouble = format!("the other site has no writable primary: {}", view.status);
                         return report;
                     }
                     if let Some(id) = shared_id(state, &view) {
                         report.server = ServerStatus::Unhealthy;
                         report.trouble = format!(
-                            "both sites have a member {id}, and the one here misses what the other one writes: found this site anew, with ids \
-                             from 101 on"
+                            "both sites have a member {id}, so the local one misses the other's writes: bootstrap this site \
+                             again with ids from 101"
                         );
                         return report;
                     }
@@ -135,7 +135,7 @@ impl Standby {
             return Ok(());
         }
         if let Some((at, why)) = turn.refused.as_ref().filter(|(at, _)| at.elapsed() < EXAMINE_AGAIN) {
-            tracing::trace!(?at, "The server outside is asked again in a moment");
+            tracing::trace!(?at, "Cannot query the source server; retrying shortly");
             return Err(why.clone());
         }
         let list: Vec<MemberId> = members.iter().copied().collect();
@@ -160,7 +160,7 @@ impl Standby {
                 Ok(())
             }
             Err(why) => {
-                tracing::warn!(address = self.address(), why, "The server outside does not let members in");
+                tracing::warn!(address = self.address(), why, "The source server does not accept connections from members");
                 turn.refused = Some((Instant::now(), why.clone()));
                 Err(why)
             }

@@ -46,7 +46,7 @@ impl AgentBackend {
             }
             Ok(PeerReply::Obstacle(None)) => Ok(json!({ "result": format!("{member} will be removed") })),
             Ok(PeerReply::Obstacle(Some(why))) => Err(ActError::Conflict(why)),
-            Ok(PeerReply::NotLeader(_)) => Err(ActError::Unavailable("the Raft leader has changed: ask again".to_owned())),
+            Ok(PeerReply::NotLeader(_)) => Err(ActError::Unavailable("the Raft leader has changed: try again".to_owned())),
             Ok(other) => Err(ActError::Unknown(format!("the leader {leader} answered {other:?}"))),
             Err(error) if error.outcome_unknown() => Err(ActError::Unknown(error.to_string())),
             Err(error) => Err(ActError::Unavailable(error.to_string())),
@@ -56,16 +56,16 @@ impl AgentBackend {
     pub(super) async fn recover(&self, member: MemberId, lost: BTreeSet<MemberId>, dry_run: bool) -> Result<Value, ActError> {
         let me = self.shared.me;
         if member != me {
-            return Err(ActError::Unavailable(format!("this is {me}: only {member} itself can be told to go on alone")));
+            return Err(ActError::Unavailable(format!("this is {me}: send the recovery request to {member} itself")));
         }
         let lost = Lost::named(&self.shared, &lost).await.map_err(ActError::Conflict)?;
         if dry_run {
             return Ok(
-                json!({ "dry_run": true, "message": format!("the agent of {me} would start again and go on as the only member; a server that is primary is fenced") }),
+                json!({ "dry_run": true, "message": format!("the agent of {me} would restart as the only member, and fence its server if it is primary") }),
             );
         }
         lost.give_up(&self.shared).map_err(|error| ActError::Conflict(format!("{error:#}")))?;
-        Ok(json!({ "result": format!("{me} starts again as the only member") }))
+        Ok(json!({ "result": format!("{me} restarts as the only member") }))
     }
 
     /// Each replica begins a comparison; whoever does not is named.
@@ -93,7 +93,7 @@ impl AgentBackend {
         }
         if begun.is_empty() {
             let why = if silent.is_empty() { "there is no replica".to_owned() } else { silent.join("; ") };
-            return Err(ActError::Conflict(format!("nothing is compared: {why}")));
+            return Err(ActError::Conflict(format!("no consistency check was started: {why}")));
         }
         Ok(json!({ "result": "begun", "members": begun, "failed": silent }))
     }
@@ -103,13 +103,13 @@ impl AgentBackend {
         let status = self
             .backups()
             .await
-            .ok_or_else(|| ActError::Conflict("`regent archive` does not run beside this member".to_owned()))?;
+            .ok_or_else(|| ActError::Conflict("`regent archive` is not running on this member".to_owned()))?;
         if !status.doing.is_empty() {
             return Err(ActError::Conflict(status.doing));
         }
         let wanted = self.shared.exchange.join(backup_status::WANTED);
         create_shared(&wanted).map_err(|error| ActError::Conflict(format!("cannot write {}: {error}", wanted.display())))?;
-        Ok(json!({ "result": "a backup begins: GET /backups tells when it is there" }))
+        Ok(json!({ "result": "backup started: GET /backups shows when it is complete" }))
     }
 
     pub(super) async fn reinit(&self, member: MemberId, force: bool) -> Result<Value, ActError> {
@@ -120,14 +120,14 @@ impl AgentBackend {
             return Err(ActError::Conflict(format!("{member} is the primary: switch over first")));
         }
         if !force && (view.why_not.is_empty() || view.draining) {
-            return Err(ActError::Conflict(format!("{member} looks healthy: say force to copy it anew all the same")));
+            return Err(ActError::Conflict(format!("{member} looks healthy: use --force to reclone it anyway")));
         }
         if member == self.shared.me {
             self.shared.reinit().await;
-            return Ok(json!({ "result": "will be copied anew" }));
+            return Ok(json!({ "result": "will be recloned" }));
         }
         match self.shared.consensus().call(member, PeerRequest::Reinit, ACT).await {
-            Ok(PeerReply::Done) => Ok(json!({ "result": "will be copied anew" })),
+            Ok(PeerReply::Done) => Ok(json!({ "result": "will be recloned" })),
             other => Err(ActError::Unavailable(format!("{member} did not answer: {other:?}"))),
         }
     }

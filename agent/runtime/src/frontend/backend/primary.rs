@@ -19,10 +19,10 @@ use crate::event_loop::Event;
 /// How long a target of a switchover may look unfit before it is refused.
 const JUST_BACK: Duration = Duration::from_secs(2);
 /// What follows is told by the history.
-const BEGUN: &str = "begun: GET /history tells how it ended, and why";
+const BEGUN: &str = "started: GET /history shows the result";
 /// For who asks for a change of primary where a server outside, or another site, takes the writes.
-const STANDS_BY: &str = "this cluster follows a server outside, or another site, and this would end the writes there: if you want that, say \
-     `regentctl take-over` (an older regentctl cannot: upgrade it)";
+const STANDS_BY: &str = "this cluster replicates from a source server or another site, and this request would block writes \
+     there: to do that, run `regentctl take-over` (upgrade regentctl if it lacks the command)";
 
 // === impl AgentBackend ===
 
@@ -84,7 +84,7 @@ impl AgentBackend {
         self.epoch_for(take_over)?;
         self.check_patiently(to, !force).await?;
         if !force && let Some(behind) = self.told_cluster().await.left_behind(to) {
-            return Err(ActError::Conflict(format!("{behind}, or say force")));
+            return Err(ActError::Conflict(format!("{behind}, or use --force")));
         }
         // It may have changed while the obstacles were looked for.
         let epoch = self.epoch_for(take_over)?;
@@ -99,7 +99,7 @@ impl AgentBackend {
             }
             return Ok(json!({ "dry_run": true, "message": format!("would hand over to {target}"), "epoch": epoch }));
         }
-        let reason = "asked for by the API".to_owned();
+        let reason = "requested through the API".to_owned();
         let mut answer = self.propose(Command::RequestSwitchover { epoch, to, allow_data_loss: false, reason }).await?;
         answer["message"] = json!(BEGUN);
         Ok(answer)
@@ -110,10 +110,10 @@ impl AgentBackend {
     pub(super) async fn hand_over(&self, heir: String, dry_run: bool) -> Result<Value, ActError> {
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
         let command = standby::hand_over(&state, heir, clock::wall_ms())
-            .ok_or_else(|| ActError::Conflict("nobody takes writes here: this cluster stands by itself".to_owned()))?;
+            .ok_or_else(|| ActError::Conflict("this cluster is itself a standby and accepts no writes".to_owned()))?;
         if state.stands_by() {
             if dry_run {
-                return Ok(json!({ "dry_run": true, "message": "nobody writes here", "epoch": state.epoch }));
+                return Ok(json!({ "dry_run": true, "message": "writes are stopped here", "epoch": state.epoch }));
             }
             let mut answer = self.propose(command).await?;
             answer["epoch"] = json!(state.epoch);
@@ -124,7 +124,9 @@ impl AgentBackend {
             members.iter().filter(|view| view.age_ms.is_some() && !view.hands_over).map(|view| view.name.as_str()).collect();
         if !older.is_empty() {
             let names = older.join(", ");
-            return Err(ActError::Conflict(format!("older agents know no other site: upgrade those of {names} first")));
+            return Err(ActError::Conflict(format!(
+                "older agents do not support standby clusters: upgrade those of {names} first"
+            )));
         }
         self.check_patiently(Some(MemberId::OUTSIDE), false).await?;
         if dry_run {
@@ -140,7 +142,8 @@ impl AgentBackend {
     pub(super) async fn take_back(&self, epoch: Epoch) -> Result<Value, ActError> {
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
         let command = standby::take_back(&state, epoch);
-        self.propose(command.ok_or_else(|| ActError::Conflict("no other cluster has the writes of this one".to_owned()))?).await
+        self.propose(command.ok_or_else(|| ActError::Conflict("this cluster has not handed over to another cluster".to_owned()))?)
+            .await
     }
 
     pub(super) async fn failover(
@@ -157,10 +160,11 @@ impl AgentBackend {
         self.leader().await?;
         let (epoch, shot) = (self.epoch_for(take_over)?, self.shot());
         if to.is_some() && to == shot.1.primary {
-            return Err(ActError::Conflict("that member is the primary: it serves again once it can".to_owned()));
+            return Err(ActError::Conflict("that member is the primary: it accepts writes again as soon as it can".to_owned()));
         }
         if dry_run {
-            let message = "would fence the primary, then appoint the most advanced replica, or the one named, even if it lacks acknowledged writes";
+            let message = "would fence the primary, then promote the most advanced replica, or the one named, even if it lacks \
+                 acknowledged writes";
             return Ok(json!({ "dry_run": true, "message": message, "status": shot.1.status }));
         }
         let reason = "forced by the API, loss of data accepted".to_owned();

@@ -24,7 +24,7 @@ impl AgentBackend {
     /// The same of `change_data_capture`.
     pub(super) async fn check_capture(&self) -> Result<(), ActError> {
         if self.shared.consensus().state().borrow().state.engine() != Some(EngineKind::Postgres) {
-            let why = "change_data_capture is for PostgreSQL: the binary logs of MySQL and MariaDB have all changes as they are";
+            let why = "change_data_capture is for PostgreSQL: the binlogs of MySQL and MariaDB already contain all changes";
             return Err(ActError::Conflict(why.to_owned()));
         }
         self.check_known(|view| view.capture.is_none()).await

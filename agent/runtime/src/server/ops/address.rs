@@ -18,10 +18,10 @@ impl Operator {
     /// Where this member's database accepts connections.
     pub(super) fn address_of(&self, member: MemberId) -> Result<(String, u16), EngineError> {
         if member.is_outside() {
-            let refused = |why| EngineError::new("find the server outside", Fault::Refused, why);
-            let missing = "the settings of this member lack `move_in`: copy that section from another member";
+            let refused = |why| EngineError::new("find the source server", Fault::Refused, why);
+            let missing = "this member's configuration lacks `move_in`: copy that section from another member";
             let outside = self.shared.outside.as_ref().ok_or_else(|| refused(missing))?;
-            return split_address(&outside.source().ok_or_else(|| refused("nobody takes writes at the other site yet"))?);
+            return split_address(&outside.source().ok_or_else(|| refused("the other site has no writable primary yet"))?);
         }
         let state = self.state.borrow();
         split_address(state.members.get(&member).map_or("", |info| &info.database_address))

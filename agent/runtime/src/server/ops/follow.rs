@@ -119,7 +119,7 @@ impl Operator {
         }
         tokio::select! {
             told = self.ask_primary(primary, mine) => told,
-            () = superseded.cancelled() => Err(EngineError::new("follow", Fault::Refused, "a newer order waits".to_owned())),
+            () = superseded.cancelled() => Err(EngineError::new("follow", Fault::Refused, "a newer command is pending".to_owned())),
         }
     }
 
@@ -133,7 +133,7 @@ impl Operator {
                 return Ok(held);
             }
             if Instant::now() > until {
-                let parted = format!("holds {mine}, the server outside holds {held}");
+                let parted = format!("holds {mine}, the source server holds {held}");
                 return Err(EngineError::new("follow", Fault::Diverged, parted));
             }
             sleep(Duration::from_millis(100)).await;
@@ -170,7 +170,7 @@ impl Operator {
         }
         match newest {
             Some(held) => Err(EngineError::new("follow", Fault::Diverged, format!("holds {mine}, the primary holds {held}"))),
-            None => Err(EngineError::new("follow", Fault::Refused, format!("{primary} does not tell what it holds yet"))),
+            None => Err(EngineError::new("follow", Fault::Refused, format!("{primary} has not reported its position yet"))),
         }
     }
 }

@@ -30,7 +30,7 @@ impl Operator {
             return Err(error);
         }
         if rewind && self.is_of_the_past() {
-            let why = "the other site was brought back to another instant: only a whole copy helps";
+            let why = "the other site was restored to another point in time: a full reclone is required";
             return Err(EngineError::new("rewind", Fault::Diverged, why));
         }
         self.see_supervisor(primary)?;
@@ -43,7 +43,7 @@ impl Operator {
 
         if rewind && let Err(error) = self.engine.prepare_stop(PREPARE_REWIND).await {
             // Only a server that stopped in time, and so cleanly, can be rewound.
-            tracing::debug!(%error, "The server is stopped unprepared");
+            tracing::debug!(%error, "Cannot prepare the server for a clean shutdown; stopping it anyway");
         }
         self.stop().await?;
         replication_tls::meet(&self.shared, &*self.engine, primary).await?;

@@ -15,8 +15,9 @@ use super::{ASK_PRIMARY, Operator, SHORT};
 
 const FOLLOW: &str = "follow";
 /// Said by a member of a site that has served alone, and was closed when both met again.
-const KEPT: &str = "it holds what people wrote here while the other site was away, and that one lacks it: nothing was changed. To give it up: \
-     `regentctl reinit MEMBER`. To have it count: stop the other site for good, then `regentctl take-over --lost --to MEMBER`";
+const KEPT: &str = "it holds writes made while the other site was unreachable, which that site lacks: nothing was changed. To \
+     discard them: `regentctl reinit MEMBER`. To keep them: stop the other site permanently, then `regentctl take-over --lost \
+     --to MEMBER`";
 /// Between two looks at a server there.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 /// A replica there has applied within this what its primary held.
@@ -50,11 +51,11 @@ impl Operator {
         }
         let parted = match kin {
             Kin::Near => {
-                let why = "a part of its data was not kept by all that were primary at the other site meanwhile";
+                let why = "its data have diverged from a later primary of the other site";
                 EngineError::new(FOLLOW, Fault::Diverged, why)
             }
             Kin::Past => {
-                let why = "the other site was brought back to another instant: its data are copied anew";
+                let why = "the other site was restored to another point in time: recloning from it";
                 EngineError::new(FOLLOW, Fault::Diverged, why)
             }
             Kin::Strange => strange(FOLLOW),
@@ -89,7 +90,7 @@ impl Operator {
                     format!("the other site has lost a part of {held}, which this member holds"),
                 )
             } else {
-                let lacks = format!("{address} lacks what came from the server before it: asked again in a moment");
+                let lacks = format!("{address} lacks transactions received from the previous upstream server: retrying shortly");
                 EngineError::new(FOLLOW, Fault::Refused, lacks)
             });
         }
@@ -107,7 +108,7 @@ impl Operator {
         }
         let mine = self.engine.status(SHORT).await?.position;
         let told = site.beginnings().await;
-        let silent = || EngineError::new(FOLLOW, Fault::Refused, "nobody at the other site tells what its primaries have kept");
+        let silent = || EngineError::new(FOLLOW, Fault::Refused, "no agent of the other site reports its promotion history");
         Ok(told.ok_or_else(silent)?.kept(before, &mine))
     }
 
@@ -122,7 +123,7 @@ impl Operator {
         let until = Instant::now() + CATCHES_UP;
         while !donor.look(SHORT).await?.position.contains(&wanted) {
             if Instant::now() > until {
-                let why = format!("{host}:{port} of the other site lags behind its primary: asked again in a moment");
+                let why = format!("{host}:{port} of the other site lags behind its primary: retrying shortly");
                 return Err(EngineError::new("copy", Fault::Refused, why));
             }
             sleep(LOOK_AGAIN).await;
@@ -137,8 +138,8 @@ impl Operator {
         if !is_marked || self.shared.disowns.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let why = "the supervisor of this member is older than its agent, and takes no data from another site: restart it first (on Kubernetes: \
-            delete the pod)";
+        let why = "the supervisor of this member is older than its agent, and cannot clone from another site: restart it first (on \
+             Kubernetes: delete the pod)";
         Err(EngineError::new("copy", Fault::Refused, why))
     }
 
@@ -163,7 +164,9 @@ impl Operator {
         let held = if let Ok(PeerReply::Member(view)) = told { view.line.map(|line| *line) } else { None };
         match held.as_ref().zip(now).is_none_or(|(held, now)| held.kin(&now) == Kin::Near) {
             true => Ok(held),
-            false => Err(EngineError::new("copy", Fault::Refused, format!("{donor} is itself to be copied from the other site"))),
+            false => {
+                Err(EngineError::new("copy", Fault::Refused, format!("{donor} must itself be recloned from the other site")))
+            }
         }
     }
 
@@ -196,7 +199,7 @@ impl Operator {
 
 /// What this member holds may be all that is left of what people had.
 fn strange(doing: &'static str) -> EngineError {
-    let why = "another cluster answers in the place of the site that was followed: nothing was changed. Correct `move_in.site`; or, if the data \
-        there are to count, `regentctl reinit MEMBER`";
+    let why = "another cluster answers at the address of the source site: nothing was changed. Correct `move_in.site`, or run \
+         `regentctl reinit MEMBER` to use that cluster's data";
     EngineError::new(doing, Fault::Foreign, why)
 }

@@ -164,7 +164,7 @@ impl Operator {
             Ok(false) => Ok(false),
             Err(error) if error.fault == Fault::Diverged => Err(error),
             Err(error) => {
-                tracing::debug!(%error, "The start is not assisted");
+                tracing::debug!(%error, "Cannot assist the server's startup recovery");
                 Ok(false)
             }
         }

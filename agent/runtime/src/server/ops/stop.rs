@@ -46,7 +46,7 @@ impl Operator {
         if let Some(binlog) = self.engine.binlog_replication()
             && let Err(error) = binlog.hand_on(false, SHORT).await
         {
-            tracing::debug!(%error, "An older agent might not set this server right by itself");
+            tracing::debug!(%error, "An older agent might not recover this server automatically");
         }
         let unsynced = self.state.borrow().settings.acknowledge == Acknowledge::Memory;
         let settled = if unsynced { self.freeze(None).await.ok() } else { None };

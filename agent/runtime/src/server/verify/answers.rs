@@ -30,7 +30,7 @@ impl Verifying {
         let me = shared.me;
         let Some(contents) = self.contents.get() else { return Reply::Not(format!("{me} has no data")) };
         if self.percent <= 0.0 {
-            return Reply::Not(format!("comparing is switched off on {me} (verify_percent: 0)"));
+            return Reply::Not(format!("consistency checks are switched off on {me} (verify_percent: 0)"));
         }
         match question {
             Question::Begin => {
@@ -39,7 +39,7 @@ impl Verifying {
             }
             // Whoever names a position asks a replica.
             Question::Tables(_) | Question::Look { reach: None, .. } if !shared.serving.load(Ordering::Relaxed) => {
-                Reply::Not(format!("{me} does not serve as primary"))
+                Reply::Not(format!("{me} is not a writable primary"))
             }
             Question::Tables(after) => match contents.tables(after.as_ref(), TABLES, ANSWER).await {
                 Ok(tables) => Reply::Tables(tables),
@@ -102,7 +102,7 @@ pub(super) async fn has_applied(contents: &dyn Contents, position: &str, patienc
         match contents.has_applied(position, ANSWER).await {
             Ok(true) => return Ok(()),
             Ok(false) if Instant::now() < until => sleep(LOOK_AGAIN).await,
-            Ok(false) => return Err(Reply::Not("it has not applied yet what the primary had".to_owned())),
+            Ok(false) => return Err(Reply::Not("it has not caught up with the primary yet".to_owned())),
             Err(error) => return Err(Reply::Not(error.to_string())),
         }
     }

@@ -77,7 +77,7 @@ impl Driver {
             } else if self.primary().is_some() {
                 self.pass().await;
             } else {
-                self.show(None, "is no replica that follows a serving primary");
+                self.show(None, "is not replicating from a writable primary");
                 crate::tick::rest(IDLE).await;
             }
         }
@@ -217,7 +217,7 @@ impl Driver {
             },
             Ok(other) => Reply::Not(format!("{to} answered {other:?}")),
             Err(CallError::Refused { reason, .. }) if reason.contains("unknown variant") => {
-                Reply::Not(format!("{to} runs an older release, which cannot compare: upgrade it"))
+                Reply::Not(format!("{to} runs an older release without consistency checks: upgrade it"))
             }
             Err(error) => Reply::Not(error.to_string()),
         }
@@ -251,22 +251,27 @@ impl Driver {
         let verdict = judge(primary, own, others);
         let wrong = matches!(verdict, Verdict::Replica(_));
         let state = self.state.borrow().clone();
-        let by_hand = format!("`regentctl reinit {me}` copies it from the primary");
+        let by_hand = format!("`regentctl reinit {me}` reclones it from the primary");
         let (copies, then) = match verdict {
             Verdict::Primary(other) => {
-                let why = format!("{other} shows the same as {me}, so the primary's may be the wrong one: nothing is changed");
+                let why = format!("{other} matches {me}, so the primary's table may be the wrong one: nothing is changed");
                 (false, format!("{why}; compare the table on all members; {by_hand}"))
             }
-            Verdict::Unknown => (false, format!("no other replica can tell who is right, so nothing is changed; {by_hand}")),
+            Verdict::Unknown => {
+                (false, format!("no other replica can confirm which copy is correct, so nothing is changed; {by_hand}"))
+            }
             Verdict::Replica(_) if self.kept.copied => {
-                let why = "it differed before and was copied anew, which did not help";
-                (false, format!("{why}: look at this machine's disk and memory, and at what writes past the binlog; {by_hand}"))
+                let why = "it differed before and was recloned, which did not help";
+                (
+                    false,
+                    format!("{why}: check this host's disk and memory, and look for writes that bypass the binlog; {by_hand}"),
+                )
             }
             Verdict::Replica(_) if state.paused => (false, format!("the cluster is paused, so nothing is changed; {by_hand}")),
             Verdict::Replica(witness) if !may_leave(&state, me, witness) => {
-                (false, format!("the sync set cannot do without {me}, so nothing is changed; {by_hand}"))
+                (false, format!("the sync set needs {me}, so nothing is changed; {by_hand}"))
             }
-            Verdict::Replica(_) => (true, "it is copied anew".to_owned()),
+            Verdict::Replica(_) => (true, "it is being recloned".to_owned()),
         };
         tracing::error!(%table, ?primary, ?own, ?others, then, "The data differ from the primary's");
         let name = table.to_string();
@@ -288,6 +293,6 @@ fn told(reply: Reply) -> Told {
         Reply::Later { ms } => Told::Later(Duration::from_millis(ms)),
         Reply::Not(why) => Told::Not(why),
         Reply::Cannot(why) => Told::Cannot(why),
-        Reply::Tables(_) | Reply::Begun => Told::Not("an answer to another question".to_owned()),
+        Reply::Tables(_) | Reply::Begun => Told::Not("unexpected response type".to_owned()),
     }
 }

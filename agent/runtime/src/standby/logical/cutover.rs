@@ -23,11 +23,12 @@ const ANSWERED: Duration = Duration::from_secs(9);
 /// `lost`: without the old server. It goes on to its end, whether or not anybody waits.
 pub(crate) async fn take_over(shared: &Arc<Shared>, lost: bool, dry_run: bool) -> Result<Value, ActError> {
     if !shared.serving.load(Relaxed) {
-        return Err(ActError::Unavailable("this member is not the primary: ask that one".to_owned()));
+        return Err(ActError::Unavailable("this member is not the primary: send the request to the primary".to_owned()));
     }
     let shared = Arc::clone(shared);
     let task = tokio::spawn(async move {
-        let busy = || ActError::Conflict(shared.moving_in.warning().unwrap_or_else(|| "the move has only just begun".to_owned()));
+        let busy =
+            || ActError::Conflict(shared.moving_in.warning().unwrap_or_else(|| "the migration has only just started".to_owned()));
         let mover = shared.moving_in.mover.get().ok_or_else(busy)?;
         shared.moving_in.is_awaited.send_replace(!dry_run);
         let locked = timeout(TURN, mover.lock()).await;
@@ -37,14 +38,17 @@ pub(crate) async fn take_over(shared: &Arc<Shared>, lost: bool, dry_run: bool) -
         let note = note.ok_or_else(busy)?;
         see_ready(&shared, &mover, &logical, &note, lost).await.inspect_err(|_| shared.moving_in.due.notify_one())?;
         if dry_run {
-            let what = if lost { "would give up" } else { "would close" };
-            return Ok(json!({ "dry_run": true, "message": format!("{what} {}, and take its writes", mover.address()) }));
+            let what = if lost { "would abandon" } else { "would fence" };
+            return Ok(
+                json!({ "dry_run": true, "message": format!("{what} {}, and accept writes in its place", mover.address()) }),
+            );
         }
         let done = carry_out(&shared, &mover, &logical, &note, lost).await;
         shared.moving_in.due.notify_one();
         done
     });
-    let unknown = || ActError::Unknown("the take-over goes on: `regentctl list` tells who takes the writes".to_owned());
+    let unknown =
+        || ActError::Unknown("the cutover is still running: `regentctl list` shows which side accepts writes".to_owned());
     timeout(ANSWERED, task).await.ok().and_then(Result::ok).unwrap_or_else(|| Err(unknown()))
 }
 
@@ -91,8 +95,10 @@ async fn carry_out(shared: &Shared, mover: &Migration, logical: &Logical, note: 
     let gap_ms = closed.map(|at| at.elapsed().as_millis());
     tracing::info!(address, gap_ms, "Cutover completed");
     let message = match gap_ms {
-        Some(gap_ms) => format!("take-over served: nobody could write for {gap_ms} ms\n{address} is closed and stays so"),
-        None => format!("take-over served: what {address} had not sent is lost, and it is closed if it comes back"),
+        Some(gap_ms) => {
+            format!("take-over served: writes were unavailable for {gap_ms} ms\n{address} is fenced and stays fenced")
+        }
+        None => format!("take-over served: changes that {address} had not sent are lost, and it is fenced if it comes back"),
     };
     Ok(json!({ "message": message, "gap_ms": gap_ms, "from": address }))
 }
@@ -106,7 +112,7 @@ async fn give_back(logical: &Logical, why: &EngineError) -> ActError {
         _ => false,
     };
     match is_open {
-        true => ActError::Conflict(format!("the take-over was given up, and the old server goes on: {why}")),
-        false => ActError::Unknown(format!("{why}: `regentctl list` tells in a moment who takes the writes")),
+        true => ActError::Conflict(format!("the cutover was aborted, and the source server stays primary: {why}")),
+        false => ActError::Unknown(format!("{why}: `regentctl list` will shortly show which side accepts writes")),
     }
 }

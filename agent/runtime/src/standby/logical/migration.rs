@@ -104,7 +104,8 @@ impl Migration {
                 let open = logical.open_databases(&note).await.unwrap_or_default();
                 let words = || {
                     format!(
-                        "the old server {} takes writes again, which this cluster never gets: stop it for good",
+                        "the former source server {} accepts writes again, which this cluster never receives: stop it \
+                         permanently",
                         self.address()
                     )
                 };
@@ -118,7 +119,7 @@ impl Migration {
     /// The note, as this primary has signed it.
     pub(super) async fn take_up(&self, shared: &Shared) -> Result<(Logical, Option<Note>), EngineError> {
         let state = Arc::clone(&shared.consensus().state().borrow().state);
-        let other = || EngineError::new("move in", Fault::Refused, "only PostgreSQL is followed so");
+        let other = || EngineError::new("migrate", Fault::Refused, "logical replication is supported only for PostgreSQL");
         let logical = self.engine.logical(&self.place, &Voucher::of(&state).cluster_id).ok_or_else(other)?;
         let Some(found) = logical.note().await? else { return Ok((logical, None)) };
         let note = found.taken_up(&state);
@@ -141,7 +142,7 @@ impl Migration {
             let why = logical.last_error(shared.host()).await.map(|why| format!(": {why}")).unwrap_or_default();
             return Ok(Standing::Stopped(
                 database.clone(),
-                format!("the subscription of {database} has stopped, and tries again{why}"),
+                format!("the subscription of {database} has stopped and is retrying{why}"),
             ));
         }
         logical.follow(note).await?;
@@ -159,7 +160,7 @@ impl Migration {
     async fn begin(&self, shared: &Shared, logical: &Logical) -> Result<Duration, EngineError> {
         let survey = logical.survey(None).await?;
         if let Some(why) = refusals(&survey) {
-            shared.moving_in.say(Some(format!("cannot move in from {}: {why}", self.address())));
+            shared.moving_in.say(Some(format!("cannot migrate from {}: {why}", self.address())));
             return Ok(SELDOM);
         }
         let voucher = Voucher::of(&shared.consensus().state().borrow().state);
@@ -170,7 +171,7 @@ impl Migration {
 
     async fn follow(&mut self, shared: &Shared, logical: &Logical, note: &Note) -> Result<Duration, EngineError> {
         let address = self.address();
-        let say = |what: &str| shared.moving_in.say(Some(format!("moves in from {address}, and takes no writes: {what}")));
+        let say = |what: &str| shared.moving_in.say(Some(format!("migrating from {address}, read-only: {what}")));
         // A routine survey gives way to a take-over, which makes its own. The next one does not, so retries cannot starve it.
         let (gives_way, mut is_awaited) = (std::mem::take(&mut self.is_ready), shared.moving_in.is_awaited.subscribe());
         let standing = tokio::select! {
@@ -189,7 +190,7 @@ impl Migration {
             }
             Standing::Due(step) => {
                 say(&step.to_string());
-                tracing::info!(%step, "Moving in");
+                tracing::info!(%step, "Migrating");
                 return self.take(shared, logical, note, step).await.map(|()| Duration::ZERO);
             }
             Standing::Unverified(..) if self.rest.lasts() => return logical.confirm().await.map(|()| SOON),
