@@ -1,4 +1,4 @@
-//! Changes: from the JSON of a request to an [`Action`].
+//! Parses the JSON of a request into an [`Action`].
 
 use regent_core::backup::RestoreWish;
 use regent_core::settings::FirstSettings;

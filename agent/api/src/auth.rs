@@ -1,4 +1,4 @@
-//! Who may change something: a client certificate that the TLS handshake verified, or the bearer token of a file.
+//! Authorizes changes, by a client certificate that the TLS handshake verified or by the bearer token from a file.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! What the API needs of the agent.
+//! The interface that the agent implements for the API.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What the port needs for TLS, from whoever owns the certificates.
+//! The interface through which the API port gets its TLS certificates.
 
 use std::fmt::Debug;
 use std::sync::Arc;

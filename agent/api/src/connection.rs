@@ -1,6 +1,6 @@
-//! One connection: what it speaks, TLS where the client begins it, HTTP/1.
+//! Serves one HTTP/1 connection, with TLS if the client starts a handshake.
 //!
-//! Plain HTTP and TLS share the port: the first byte of a TLS connection is none of HTTP's.
+//! Plain HTTP and TLS share the port, because the first byte distinguishes them.
 
 use std::convert::Infallible;
 use std::io;

@@ -1,4 +1,4 @@
-//! One request: which path, who asks, what answer.
+//! Routes, authorizes and answers one request.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Figures for Prometheus: one struct per subsystem, none global. `docs/reference/metrics.md` lists them.
+//! Prometheus metrics: one struct per subsystem, none global. `docs/reference/metrics.md` lists them.
 //!
 //! ```text
 //!   views, at each scrape ──► MemberMetrics, SyncMetrics           gauges

@@ -1,7 +1,7 @@
-//! The listener: accepts while there are places, and stops gracefully.
+//! The listener. It accepts connections up to a limit, and stops gracefully.
 //!
-//! Kubelets ask for the agent's health on this port, and restart it when they get no answer: so idle connections give way to new ones
-//! ([`regent_connlimit`]), and no client holds many. No period: it waits for connections.
+//! Kubelets probe this port and restart an agent that does not respond. So idle connections are closed to admit new ones
+//! ([`regent_connlimit`]), and each client is limited. The listener does not poll.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,4 @@
-//! What the process that makes backups tells the outside, and which member makes the next one.
+//! The archiver's status, and the choice of the member that takes the next backup.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Change data capture from PostgreSQL: whom its readers wait for, and how a cluster's servers come to write what readers need.
+//! Change data capture (CDC) from PostgreSQL: the replicas that consumers wait for, and the steps that enable it in a cluster.
 
 use std::cmp::Reverse;
 

@@ -5,7 +5,7 @@
 //!                 └─► read-index round ──► [ Grantor ] ──► Granted
 //! ```
 //!
-//! A new one is made for every term: what an earlier one believed (grants, reports, answers) is not inherited.
+//! Each term gets a new coordinator. It inherits no grants, reports or answers from an earlier one.
 
 mod appointment;
 mod bootstrap;

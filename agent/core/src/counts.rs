@@ -1,4 +1,4 @@
-//! What a database server counts of itself, for monitoring; beside `regent_*` figures nobody needs another exporter.
+//! The database server's own counters. They are exported as `regent_*` metrics, so no separate exporter is needed.
 
 /// Figures of one server, as it told them last. What it does not tell is `None`.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -1,4 +1,4 @@
-//! Names and counters. Each is a type of its own, so that a term never passes for an epoch.
+//! Identifiers and counters. Each has its own type, so that a term cannot be mistaken for an epoch.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,5 +1,6 @@
-//! Whose data a member holds that follows another site. That cluster may have been brought back to an earlier instant, or another one may
-//! answer under its addresses: its servers go on sending, and positions alone do not always tell.
+//! The data lineage of a member that replicates from another site. That cluster may have been restored to an earlier point in
+//! time, or replaced by another at the same addresses. Its servers keep sending, and positions alone do not always reveal the
+//! change.
 
 use serde::{Deserialize, Serialize};
 

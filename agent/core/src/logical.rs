@@ -1,6 +1,6 @@
-//! Moving PostgreSQL in by logical replication: the cluster has a primary of its own, which subscribes to the old server and refuses its
-//! clients' writes until it has taken over. How far that is stands in a [`Note`] in the cluster's own data, so it is as safe as any write, and
-//! whatever a failover loses of it, it loses together with all that came after.
+//! Online migration of PostgreSQL by logical replication. The cluster's own primary subscribes to the source server and rejects
+//! client writes until the cutover. Progress is stored as a [`Note`] in the cluster's data, so it is as durable as any write, and
+//! a failover that loses it also loses all later writes.
 //!
 //! ```text
 //!   Following ──► Closing ── the old server is closed, its last row is here ──► Taken ──► Tidying ──► Done
@@ -8,7 +8,7 @@
 //!       └─ Opening ◄─┘
 //! ```
 //!
-//! Clients write here from `Taken` on, and the old server is opened in `Opening` only; one note cannot become both.
+//! Clients write here from `Taken` on, and the source is unfenced only in `Opening`. One note cannot lead to both.
 
 pub mod cutover;
 mod step;

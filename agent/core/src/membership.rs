@@ -1,5 +1,4 @@
-//! Bringing Raft's membership to what the state says, one change at a time, and never so that the majority is lost by our
-//! own hand.
+//! Reconciles Raft's membership with the replicated state, one change at a time. No change may cost the quorum.
 //!
 //! ```text
 //!   in the state, taken in ──► learner ──(log caught up)──► voter

@@ -1,4 +1,4 @@
-//! What agents say to each other, apart from Raft's own messages.
+//! The messages between agents, apart from Raft's own.
 //!
 //! ```text
 //!   every member ── Renew{report} ──► leader ── RenewReply ──►     each renew interval; the primary's asks for a lease

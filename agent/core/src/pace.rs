@@ -1,4 +1,4 @@
-//! How soon time alone may change what is to be done. Events are taken at once, whatever the pace.
+//! The timer interval that the state machines need. Events are handled immediately at any pace.
 
 use std::time::Duration;
 

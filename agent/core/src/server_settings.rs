@@ -1,7 +1,7 @@
-//! Settings of the database's server: which are the user's, and which are Regent's own.
+//! Separates the database parameters that users may set from those that Regent manages.
 //!
-//! High availability rests on the owned ones: another value would lose acknowledged writes, or keep the agent out. They are refused by
-//! name, in the settings file and in a pod template, instead of being overridden without a word.
+//! High availability depends on the managed ones: another value would lose acknowledged writes or lock the agent out. They are
+//! rejected by name, in the configuration file and in a pod template, instead of being silently overridden.
 
 mod at_login;
 

@@ -1,4 +1,4 @@
-//! By what the database server of a member is known to the others.
+//! The TLS identity by which other members verify a member's database server.
 
 use serde::{Deserialize, Serialize};
 

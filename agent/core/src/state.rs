@@ -1,6 +1,6 @@
-//! What the agents agree on, by Raft. Changed by [`Command`]s only, each a compare-and-swap.
+//! The state that Raft replicates. Only [`Command`]s change it, each as a compare-and-swap.
 //!
-//! No wall-clock time decides anything here: `at_ms` in the history is for people.
+//! No decision here uses wall-clock time: `at_ms` in the history is informational.
 
 mod apply;
 mod beginnings;

@@ -1,4 +1,4 @@
-//! Whether a replica holds what the primary holds: rows are compared, not positions.
+//! Consistency checks of a replica against its primary. They compare rows, not positions.
 //!
 //! ```text
 //!   [ Pass ] ── Rows after a key? ──► primary        count and hash, then the position behind them
@@ -8,9 +8,9 @@
 //!            ── the same range? ──► other replicas   who is wrong
 //! ```
 //!
-//! No lock, no common snapshot, no pause in the replication. What a replica shows lies between two looks at the primary: if these
-//! are equal, nothing was written in between, and the replica must show the same. Only a value that changes and changes back between
-//! the looks could deceive it, and it would have to do so in [`ROUNDS`] pairs of looks at random times, each of which it misses
+//! They need no lock, shared snapshot or pause in replication. The replica is read between two reads of the primary. If those are
+//! equal, nothing was written in between, and the replica must match. Only a value that changes and changes back between the
+//! reads could mislead the check. It would have to do so in [`ROUNDS`] randomly timed pairs of reads, each of which it misses
 //! three times out of four.
 
 mod budget;

@@ -1,4 +1,4 @@
-//! Which versions of the servers Regent works with: one table, from which verdicts, messages and the documentation come.
+//! The supported server versions. Checks, messages and the documentation all come from one table.
 
 use std::fmt::{self, Write};
 

@@ -1,4 +1,4 @@
-//! What an agent tells the outside: the JSON of `GET /cluster`, of `regentctl --output json` and of the metrics.
+//! The agent's public status: the JSON of `GET /cluster` and `regentctl --output json`, and the source of the metrics.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Another password for an account of people's: written down first, then given to the primary.
+//! Changes the password of a user account. The password is saved to a file before it is sent to the primary.
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{ErrorKind, Write as _};

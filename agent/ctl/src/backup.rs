@@ -1,4 +1,4 @@
-//! Backups: what there is, how they are, and one more.
+//! `regentctl backup`: lists backups, shows their status, or starts one.
 
 use std::time::Duration;
 

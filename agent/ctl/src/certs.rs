@@ -1,10 +1,10 @@
-//! Certificates: how long they are good, and a new CA in the place of the old one.
+//! `regentctl certs`: certificate expiry and CA rotation.
 //!
 //! ```text
-//!   ca.pem:  old ── begin ──► new, old ── all members show and believe the new one ──► new
+//!   ca.pem:  old ── begin ──► new, old ── all members present and trust the new one ──► new
 //! ```
 //!
-//! Members take the new files in any order: until the end, old and new ones believe each other.
+//! Members may load the new files in any order, because old and new certificates trust each other until the last step.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Changes of primary, pause, reinit: ask, send, wait for the end.
+//! Changes of primary, pause and reclone: confirms, sends the request, and waits for the result.
 
 use std::io::{IsTerminal, Write};
 use std::time::Duration;

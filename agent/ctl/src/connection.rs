@@ -1,4 +1,4 @@
-//! Whom to ask and how: flags and environment first, then a file, then the local agent.
+//! Connection options: from flags and the environment first, then a file, then the default of the local agent.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

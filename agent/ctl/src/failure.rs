@@ -1,4 +1,4 @@
-//! What can go wrong, with an exit code each.
+//! Errors and their exit codes.
 
 use regent_core::Reason;
 

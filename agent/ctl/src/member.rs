@@ -1,4 +1,4 @@
-//! Members: who they are, how one is added, and removal.
+//! `regentctl member`: lists members, explains how to add one, and removes them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! New passwords for Regent's own accounts. Who has the files begins a change; the members do the rest, and say how far they are.
+//! Starts a password rotation for Regent's own accounts by updating the files. The members complete it and report their progress.
 
 use std::fs::{self};
 use std::io::Write as _;

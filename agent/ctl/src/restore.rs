@@ -1,4 +1,4 @@
-//! A restore of the whole cluster, while it runs: asked of one member, and followed until it has ended.
+//! In-place restore of a running cluster: sends the request to one member and follows its progress.
 
 use std::time::Duration;
 

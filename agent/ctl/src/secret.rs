@@ -1,5 +1,5 @@
-//! A cluster's Secret in Kubernetes, on its way through `regentctl`: from `kubectl get`, changed, to `kubectl replace`. So nobody but the
-//! person who types it needs a right to Secrets.
+//! Edits a cluster's Kubernetes Secret as a filter between `kubectl get` and `kubectl replace`. So only the user who runs it
+//! needs access to Secrets.
 
 use std::io::{IsTerminal, Read, Write};
 

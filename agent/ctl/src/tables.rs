@@ -1,4 +1,4 @@
-//! Tables for people. Colours only on a terminal, and not when `NO_COLOR` is set.
+//! Table output. Colours only on a terminal, and not when `NO_COLOR` is set.
 
 use comfy_table::presets::NOTHING;
 use comfy_table::{Cell, CellAlignment, Color, ContentArrangement, Table};

@@ -1,5 +1,5 @@
-//! Ways into pods: one `kubectl port-forward` for each member that is spoken to, for as long as this program runs. Into the pod it ends at
-//! its own loopback address, as if `regentctl` ran there.
+//! Tunnels to pods: one `kubectl port-forward` per contacted member, until this program exits. Each ends at the pod's loopback
+//! address, as if `regentctl` ran there.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};

@@ -1,4 +1,5 @@
-//! PostgreSQL's data come to the major version of the pods' image while the cluster runs: first on a copy, which tells how long that takes.
+//! Upgrades a running PostgreSQL cluster to the major version of the pods' image. A rehearsal on a copy first measures the
+//! duration.
 
 use regent_client::Method;
 use regent_core::backup::{RestoreWish, UpgradeStep, maker};

@@ -1,4 +1,4 @@
-//! Whether the replicas hold what the primary holds.
+//! `regentctl verify`: consistency checks of the replicas against the primary.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! `watch`: refreshes in place on a terminal, else prints one line per change.
 //!
-//! One look per interval, each bounded by the request time-out at each address. A look that takes longer delays the next one;
-//! looks never overlap.
+//! It polls once per interval, bounded by the request timeout at each address. A slow poll delays the next, so polls never
+//! overlap.
 
 use std::io::{IsTerminal, Read, Write};
 use std::time::Duration;

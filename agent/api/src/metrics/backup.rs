@@ -1,4 +1,4 @@
-//! How the backups are; absent but on the primary, whose archive process stores the log.
+//! Backup metrics. Only the primary has them, because its archiver uploads the WAL or binlog.
 
 use prometheus::{Error, GaugeVec, IntCounterVec, Registry};
 use regent_core::backup::{BackupStatus, Requests};

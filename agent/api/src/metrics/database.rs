@@ -1,4 +1,4 @@
-//! What the database server counts of itself. What is not known is absent, never zero.
+//! The database server's own counters. Unknown values are absent, never zero.
 
 use prometheus::{Error, GaugeVec, IntCounter, Registry};
 use regent_core::counts::Counts;

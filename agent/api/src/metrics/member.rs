@@ -1,4 +1,4 @@
-//! What the views say, as gauges: taken at each scrape. What is not known is absent, never zero.
+//! Gauges derived from the status at each scrape. Unknown values are absent, never zero.
 
 use prometheus::{Error, GaugeVec, IntGauge, IntGaugeVec, Registry};
 use regent_core::EngineKind;

@@ -1,4 +1,4 @@
-//! Short forms for making and registering figures.
+//! Helpers that create and register metrics.
 
 use prometheus::core::Collector;
 use prometheus::{

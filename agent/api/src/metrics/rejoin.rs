@@ -1,4 +1,4 @@
-//! Former primaries and fallen-behind replicas that come back.
+//! Rejoins of former primaries and of replicas that fell behind.
 
 use std::time::Duration;
 

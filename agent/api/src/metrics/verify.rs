@@ -1,4 +1,4 @@
-//! How this member's data stand against the primary's; absent on a primary and on a witness.
+//! Consistency check metrics. They are absent on a primary and on a witness.
 
 use prometheus::{Error, GaugeVec, Registry};
 use regent_core::message::Role;

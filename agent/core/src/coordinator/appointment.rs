@@ -1,4 +1,4 @@
-//! The appointment: proposed with its evidence, and once it is agreed on, the order to promote.
+//! Proposes the new primary with its evidence, and orders the promotion once Raft has committed it.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,7 @@
-//! Who may be appointed, and who is (docs/development/failover-protocol.md).
+//! Selects the candidate for promotion (docs/development/failover-protocol.md).
 //!
-//! Refusing is safe; appointing somebody who lacks an acknowledged write is not. So everything that is not proved refuses.
+//! Refusing is safe, but promoting a member that lacks an acknowledged write is not. So a candidate is refused unless proven
+//! safe.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

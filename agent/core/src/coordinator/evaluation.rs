@@ -1,4 +1,4 @@
-//! What the answers amount to: whether the old epoch is over, and who may be appointed.
+//! Evaluates the frozen members' answers: whether the old epoch has ended, and which member can be promoted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

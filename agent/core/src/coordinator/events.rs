@@ -1,4 +1,4 @@
-//! What happens to a coordinator, and what it wants done.
+//! The coordinator's inputs and outputs.
 
 use std::sync::Arc;
 

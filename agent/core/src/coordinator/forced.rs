@@ -1,4 +1,4 @@
-//! A failover by force: a person accepted the loss of acknowledged writes. Nothing is required of the candidate.
+//! Forced failover. The user has accepted the loss of acknowledged writes, so the candidate need not hold them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Freezing the members: they are asked, and their answers are taken.
+//! Orders the members to stop replicating for a failover, and collects their answers.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! While the primary is well: replicas follow the newest epoch, leadership is kept away from the primary's machine, requests
-//! for a switchover are looked at.
+//! Routine work while the primary is healthy: points replicas at the newest epoch, moves Raft leadership off the primary's host,
+//! and validates switchover requests.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! Proposals that something waits for are made again until their outcome is known.
+//! Retries blocking proposals until their outcome is known.
 //!
-//! A leader that a majority has not answered for a moment takes no proposal, and may stay the leader all the same: neither a commit nor the
-//! end of this coordinator would ever tell. Each of these commands names the epoch or the request that it is for, so at most one of its
-//! copies is applied, and one that comes late is no different from a first one that was slow.
+//! A leader that briefly loses its majority rejects proposals, yet may remain leader. Then neither a commit nor the end of this
+//! coordinator would reveal the outcome. Each command names its epoch or request, so at most one copy is applied, and a late
+//! retry is equivalent to a slow first attempt.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! Servers of different versions: an upgrade under way, member by member.
+//! Mixed server versions during a rolling upgrade.
 //!
-//! A replica follows an older or equal server only. The primary is upgraded last, so it is not counted among those that would be left
-//! behind: whoever replaces it is newer then.
+//! A replica can replicate only from an older or equal version. The primary is upgraded last, so its successor is necessarily
+//! newer, and it does not count among the members that would be left behind.
 
 use super::Coordinator;
 use crate::ids::MemberId;

@@ -1,12 +1,12 @@
-//! A cluster that stands by for a server outside, and takes over from it.
+//! Coordinates a standby cluster and its cutover from the source server.
 //!
 //! ```text
-//!   it serves ── every member receives from it; who is empty copies, the first from it, the others from who has it
+//!   source is primary ── all members replicate from it; the first empty one clones it, the others clone a member
 //!   asked to take over ──► Demote it ──► Vacate{its last position} ──► Freeze all, who receive up to there ──► Appoint
-//!        └ it does not close, or nobody holds all of it in time ──► it is appointed again, and opened
+//!        └ not fenced, or no member catches up in time ──► the source is made primary again, and unfenced
 //! ```
 //!
-//! It has no agent: whoever leads speaks for it, reports included.
+//! The source has no agent, so the Raft leader acts and reports for it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Why the primary must be replaced.
+//! Detects the conditions that require a new primary.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Renewals: the report is taken, a lease is granted after a read-index round.
+//! Lease renewals: records the report, and grants the lease after a read-index round.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The members' last reports, and what is known by them.
+//! The members' latest reports, and the facts derived from them.
 
 use std::time::Duration;
 

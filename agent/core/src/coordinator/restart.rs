@@ -1,4 +1,4 @@
-//! Appointing the former primary again, once it has restarted in place.
+//! Promotes the former primary again after it has restarted in place.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! A restore in place: the primary hands its epoch back, takes in the data that lie ready beside its own, and is appointed again with them.
+//! In-place restore: the primary steps down, swaps in the prepared data directory, and is promoted again.
 //!
-//! Nobody else is chosen meanwhile, though all replicas hold everything. What takes too long is called off, and then one of them is.
+//! No replica is promoted meanwhile, although they hold all writes. If the swap times out, it is cancelled and one of them is.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What is done next for the copies of the old server's databases, and what people are told of them.
+//! The next step in copying the source's databases, and its status message.
 
 use std::collections::BTreeMap;
 use std::fmt;

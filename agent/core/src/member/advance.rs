@@ -1,4 +1,4 @@
-//! What is, against what is ordered: the next operation on the main lane.
+//! Compares the server's actual and desired state, and picks the next operation on the main lane.
 
 use super::restoring::Due;
 use super::{Goal, Member, Op, Output, RunningOp, Server, What};

@@ -1,4 +1,4 @@
-//! What happens to a member, and what it wants done.
+//! The member's inputs and outputs.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A replica: what its receiver needs next, and the sync set by which it acknowledges.
+//! Drives a replica's receiver, and tracks the sync set under which it acknowledges.
 
 use super::pauses::BACK_OFF_MAX;
 use super::{Goal, Member, Op, RunningOp, Server, What};

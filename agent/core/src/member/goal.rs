@@ -1,4 +1,4 @@
-//! The server as it is to be.
+//! The desired state of the server.
 
 use crate::ids::{Ballot, Epoch, MemberId};
 use crate::position::Position;

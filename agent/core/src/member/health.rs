@@ -1,4 +1,4 @@
-//! Whether the server is healthy: a kept connection answers, a new one is accepted, a small local write is durable.
+//! Server health: a persistent connection responds, a new one is accepted, and a small local write is durable.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What the server received and only its machine's memory may have (`acknowledge: memory`).
+//! Tracks received transactions that may exist only in the host's memory (`acknowledge: memory`).
 //!
 //! ```text
 //!   before it receives so      record.unsynced = this boot
@@ -7,8 +7,8 @@
 //!   it holds that floor ──► it counts again
 //! ```
 //!
-//! Whatever it had acknowledged was in the primary's history before the loss was told, and so is in that floor, which every later
-//! candidate must hold.
+//! Everything that it acknowledged was in the primary's history before the loss was reported. So it is covered by that floor, the
+//! minimum promotion position of every later candidate.
 
 use super::{Member, Record, Server, ServerFacts, What};
 use crate::ids::{EngineKind, Epoch};

@@ -1,4 +1,4 @@
-//! Operations on the local server, and what they and its status tell.
+//! Operations on the local server, their results, and the server's status.
 
 use super::apply_time::Backlog;
 use crate::ids::MemberId;

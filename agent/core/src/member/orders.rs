@@ -1,4 +1,4 @@
-//! Orders of a coordinator: what is obeyed, what is refused, what is promised.
+//! Accepts or refuses the coordinator's orders, and records the resulting promises.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

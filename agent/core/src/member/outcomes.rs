@@ -1,4 +1,4 @@
-//! What the end of an operation on the main lane means.
+//! Handles the result of each operation on the main lane.
 
 use std::time::Duration;
 

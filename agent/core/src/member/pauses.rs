@@ -1,4 +1,4 @@
-//! Pauses between attempts: to start a server that will not stay up, or to copy.
+//! Backoff for restarts of a crashing server and for clone attempts.
 
 use std::time::Duration;
 

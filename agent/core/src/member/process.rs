@@ -1,4 +1,4 @@
-//! The server process and its supervisor: how they come up, and how they end.
+//! Handles starts and exits of the server process and its supervisor.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What is said only once it is durable: an epoch that was given up, the answer to a freeze.
+//! Messages that are sent only once their state is durable: stepping down from an epoch, and the answer to a freeze.
 
 use super::{Goal, Member, Output, Server, What};
 use crate::ids::{EngineKind, Epoch};

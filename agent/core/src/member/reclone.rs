@@ -1,4 +1,4 @@
-//! Copying the data anew: why, when, and from whom.
+//! Decides when to reclone, and chooses the donor.
 
 use super::{Goal, Member, Op};
 use crate::Reason;

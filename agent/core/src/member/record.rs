@@ -1,4 +1,4 @@
-//! What a member must not forget: written durably before the answer or the act that relies on it (invariant 10).
+//! The member's persistent record. It is made durable before any answer or action that relies on it (invariant 10).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What a member tells of itself.
+//! Builds the member's status report.
 
 use super::{Goal, Member, Server, What};
 use crate::ids::Epoch;

@@ -1,9 +1,9 @@
-//! Whose data this member has: the cluster's, those of a backup that take their place, or those of a life that is over.
+//! Tracks this member's data incarnation during a restore: current, restored or obsolete.
 //!
 //! ```text
-//!   its restore was agreed on, its epoch is vacated ──► noted ──► the backup comes in, its own data are kept
-//!   that was called off meanwhile                   ──► noted ──► the kept ones come back
-//!   another one has restored                        ──► copied anew
+//!   its restore is committed, it has stepped down ──► recorded ──► swap in the backup, retain the old data
+//!   the restore was cancelled meanwhile           ──► recorded ──► swap the old data back
+//!   another member has restored                   ──► reclone
 //! ```
 
 use super::{Exchange, Goal, Member, Op, OpOutcome, Server, What};

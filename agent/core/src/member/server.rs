@@ -1,4 +1,4 @@
-//! The server as it is: by our own acts, and by what it tells.
+//! The observed state of the server, from completed operations and status probes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A writable server: its health, and telling the cluster that it serves.
+//! Monitors a writable server, and announces it to the cluster.
 
 use std::time::Duration;
 

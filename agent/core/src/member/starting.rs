@@ -1,12 +1,12 @@
-//! A server that is being started, and may need more than it holds before it lets anybody in (PostgreSQL).
+//! Assists a starting PostgreSQL server that may need more WAL before it accepts connections.
 //!
 //! ```text
-//!   somebody else serves            ──► it receives from there while it starts
-//!   nobody, and it wrote its data last ──► it ends its recovery alone
+//!   another member is primary               ──► it streams from there while it starts
+//!   no primary, and it wrote its data last  ──► it ends recovery on its own
 //! ```
 //!
-//! What it writes by that lies on its own timeline: should another have gone on from an earlier point, it is rewound, as any former
-//! primary.
+//! Ending recovery writes to its own timeline. If another member has continued from an earlier point, this one is rewound like
+//! any former primary.
 
 use super::{Aid, Goal, Member, Op, Server, What};
 use crate::ids::{EngineKind, MemberId};

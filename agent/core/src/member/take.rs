@@ -1,4 +1,4 @@
-//! Each event goes to the part that it concerns.
+//! Dispatches each input to its handler.
 
 use std::time::Duration;
 

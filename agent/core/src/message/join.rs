@@ -1,4 +1,4 @@
-//! How a member comes to take part in the cluster.
+//! The messages by which a member joins the cluster.
 
 use std::collections::BTreeMap;
 

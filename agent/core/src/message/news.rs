@@ -1,4 +1,4 @@
-//! What is told at once: to the coordinator, and to the routers.
+//! Immediate notifications to the coordinator and the routers.
 
 use serde::{Deserialize, Serialize};
 

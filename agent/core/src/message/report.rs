@@ -1,4 +1,4 @@
-//! What a member tells of itself.
+//! A member's status report.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! SQL that a server of the MySQL family runs by itself, also where Regent's replicas log in and apply.
+//! Validates the SQL that MySQL and MariaDB run at the start of a session, including Regent's replication sessions.
 //!
-//! A session in which `init_connect` fails is ended, and replicas have no right but one: what needs another would keep all of them out.
-//! What `init_replica` writes stands in that replica's history alone. So both may say what their sessions are like, and do nothing.
+//! A session ends if `init_connect` fails, and replicas have a single privilege, so SQL that needs another locks them all out.
+//! Writes by `init_replica` would be errant transactions. So both may only set session variables.
 
 use super::bare;
 

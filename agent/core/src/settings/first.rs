@@ -1,4 +1,4 @@
-//! Settings as a member's file has them: for a cluster that does not exist yet.
+//! The initial cluster settings in a member's configuration file, used for the bootstrap.
 
 use std::ops::Deref;
 

@@ -1,4 +1,5 @@
-//! The state machine: a command in, the next state out. Deterministic; the same on every member.
+//! The state machine. It must produce the same state on every member and in every release, so text that it stores is never
+//! reworded.
 
 use super::{
     Applied, AppointReason, Appointment, ClusterState, Command, HistoryEntry, Outcome, Phase, Primary, Rejection, Switchover,

@@ -1,8 +1,8 @@
-//! Where histories may have parted (MariaDB).
+//! The positions at which MariaDB histories may have diverged.
 //!
-//! A server that is copied anew gives numbers again which it had given to transactions that nobody kept. Whoever holds one of those,
-//! and was away until its number was given again, has the right position and the wrong rows. So what it holds is compared with what
-//! each new primary held when it began, and not only with what the primary holds.
+//! A recloned server reuses the sequence numbers of its discarded transactions. A member that holds one of those, and was down
+//! until the number was reused, has the right position and the wrong rows. So its position is compared with each new primary's
+//! starting position, and not only with the primary's current one.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,4 +1,4 @@
-//! The history has a bound, and every member has it: only its end is told.
+//! Sends only the tail of the failover history, which is bounded and stored on every member.
 
 use std::collections::VecDeque;
 

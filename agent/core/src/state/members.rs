@@ -1,4 +1,4 @@
-//! Who belongs to the cluster: ids are given once, and each belongs to one Raft directory.
+//! Cluster membership. Ids are never reused, and each is bound to one Raft directory.
 
 use super::{Applied, ClusterState, MemberInfo, Phase, Rejection, SyncMode};
 use crate::ids::{Epoch, MemberId};

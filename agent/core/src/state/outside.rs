@@ -1,4 +1,4 @@
-//! A cluster that stands by for a server outside: that one is the primary of the epoch, under [`MemberId::OUTSIDE`].
+//! The state of a standby cluster. Its source server is the primary of the epoch, as [`MemberId::OUTSIDE`].
 //!
 //! ```text
 //!   CreateStandby ──► it serves ──► Vacate{its last position}: closed for writes ──► Appoint a member that holds that
@@ -6,9 +6,9 @@
 //!                        └───────────────────────────────────────┘
 //! ```
 //!
-//! A server is writable under a lease of an epoch only, and no member ever has one of these.
+//! A server is writable only under a lease, and no member gets a lease in such an epoch.
 //!
-//! The server outside may be another cluster, and the two may change places:
+//! The source may be another cluster, and the two may swap roles:
 //!
 //! ```text
 //!   here:   m1 serves ── asked by the heir ──► m1 vacates {P} ──► all that count hold P ──► HandOver{heir, P}: it serves, in a new epoch

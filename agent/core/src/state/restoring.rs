@@ -1,12 +1,12 @@
-//! A backup takes the place of the data, while the cluster is one: its primary takes in what lies ready beside its own data, and is
-//! appointed again. With that a new life begins, and whoever holds data of another one copies them anew.
+//! The state of an in-place restore. The primary swaps in the prepared data and is promoted again. That starts a new data
+//! incarnation (`life`), and members that hold another incarnation are recloned.
 //!
 //! ```text
 //!   Restore ──► the primary vacates its epoch ──► exchanges its directories ──► Appoint it again, with their number ──► a new life
 //!                 └ not in time, or refused ──► EndRestore ──► whoever holds all is appointed, as ever
 //! ```
 //!
-//! Positions alone do not tell these lives apart: a restored server gives numbers again which it had given before (MariaDB).
+//! Positions alone cannot distinguish incarnations, because a restored MariaDB server reuses sequence numbers.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! How much of a server's time comparing may take.
+//! Limits the share of a server's time that consistency checks use.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! One walk through all tables: what to ask next, and what the answers mean.
+//! One pass over all tables: chooses the next query and evaluates the results.
 
 mod place;
 mod range;

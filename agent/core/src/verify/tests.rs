@@ -1,4 +1,4 @@
-//! Two servers and a clock, played: a log of writes, a replica that applies it late, a primary that shows it later still.
+//! Simulates two servers and a clock: a log of writes, a replica that applies it late, and a primary that shows it later still.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A replica and its primary differ: who is wrong, and may the replica be copied anew?
+//! Decides which side of a mismatch is wrong, and whether the replica may be recloned.
 
 use super::Seen;
 use crate::ids::MemberId;

@@ -1,8 +1,8 @@
 //! Distributes the certificates by which the cluster's database servers verify each other.
 //!
 //! ```text
-//!   local server ── its certificate ──► [ Told ] ── MemberStatus ──► other agents
-//!   other agents ── MemberStatus ──► [ Keeper ] ──► the local server's trust files, long before a change of primary needs them
+//!   local server ── its certificate ──► [ TlsStatus ] ── MemberStatus ──► other agents
+//!   other agents ── MemberStatus ──► [ TlsManager ] ──► the local server's trust files, long before a change of primary needs them
 //! ```
 //!
 //! Agents authenticate each other, so the server certificates that they report are trusted. Once all agents report one, member

@@ -1,4 +1,4 @@
-//! What the lane does: operations on the server, proposals, and how they end.
+//! Starts the sync lane's server operations and proposals, and handles their results.
 
 use std::collections::{BTreeMap, BTreeSet};
 

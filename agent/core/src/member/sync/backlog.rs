@@ -1,8 +1,7 @@
-//! Which replicas have caught up: one that streams may still lack what was written while it was away.
+//! Tracks which replicas have caught up. A streaming replica may still lack what was written while it was down.
 //!
-//! Commits that wait for such a one wait for all of that, and a failover to it for all that it has yet to apply. So it joins
-//! the sync set later: when it has caught up, or when it comes no closer, because a primary that is faster than its replica
-//! must wait for it.
+//! Commits would wait for it to receive that backlog, and a failover for it to apply it. So it joins the sync set only when it
+//! has caught up, or when it stops gaining, because a primary that is faster than its replica must wait for it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -1,12 +1,12 @@
-//! How far a primary may run ahead of its replicas' appliers ([`crate::Settings::max_backlog_ms`]): a failover waits for all of that.
+//! Flow control: limits the replicas' apply backlog ([`crate::Settings::max_backlog_ms`]), because a failover waits for it.
 //!
 //! ```text
 //!   best replica: applied, unapplied ─► its rate, and how long it needs ─► the rate that the primary should have
 //!   primary: written ─────────────────► its rate ────────────────────────► too high: commits wait longer, too low: shorter
 //! ```
 //!
-//! Counts of transactions, and no ages: those compare clocks, and go on growing long after a primary has slowed down. Nothing that is
-//! safe rests on it.
+//! It uses transaction counts, because time lag compares clocks and keeps growing long after the primary has slowed down. Safety
+//! does not depend on it.
 
 use std::time::Duration;
 

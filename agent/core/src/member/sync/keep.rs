@@ -1,4 +1,4 @@
-//! Commits wait for replicas, or do so again: when to let them go, and how to come back.
+//! Decides when to degrade synchronous replication, and how to restore it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Who is in the sync set, who joins and who must leave.
+//! Decides which replicas join and leave the sync set.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! How far a pass has come.
+//! The progress of a pass.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Some rows of a table, looked at in turn on the primary and here.
+//! Compares one range of rows by reading it alternately on the primary and on this replica.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a pass asks for, and what it is told.
+//! The queries of a pass, and their results.
 
 use std::time::Duration;
 

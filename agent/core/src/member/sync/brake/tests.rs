@@ -1,4 +1,4 @@
-//! The brake on clients that write without pause, and a replica whose news are late.
+//! Tests flow control with continuous writers and delayed replica reports.
 
 use super::*;
 
