@@ -54,13 +54,13 @@ pub(crate) struct Connection {
 }
 
 /// A connection of which it is known what it speaks.
-enum Begun {
+enum Transport {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
 /// What a client showed. Its connection may outlive its right.
-struct Shown {
+struct ClientCertificate {
     chain: Vec<CertificateDer<'static>>,
     tls: Arc<dyn Certificates>,
 }
@@ -82,10 +82,10 @@ impl Connection {
             begun = begin(stream, Peer::plain(from), &options) => begun,
         };
         match begun {
-            Some((Begun::Plain(stream), peer)) => converse(stream, handler, (peer, None), place, &options, watcher).await,
-            Some((Begun::Tls(stream), peer)) => {
+            Some((Transport::Plain(stream), peer)) => converse(stream, handler, (peer, None), place, &options, watcher).await,
+            Some((Transport::Tls(stream), peer)) => {
                 let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
-                let shown = chain.zip(options.tls.clone()).map(|(chain, tls)| Arc::new(Shown { chain, tls }));
+                let shown = chain.zip(options.tls.clone()).map(|(chain, tls)| Arc::new(ClientCertificate { chain, tls }));
                 converse(stream, handler, (peer, shown), place, &options, watcher).await;
             }
             None => {}
@@ -94,20 +94,20 @@ impl Connection {
 }
 
 /// Looks at the first byte, and does the handshake of TLS; `None` for a client that says nothing in time or fails.
-async fn begin(stream: TcpStream, plain: Peer, options: &ApiOptions) -> Option<(Begun, Peer)> {
+async fn begin(stream: TcpStream, plain: Peer, options: &ApiOptions) -> Option<(Transport, Peer)> {
     let mut first = [0];
     match timeout(options.first_byte_timeout, stream.peek(&mut first)).await {
         Ok(Ok(1)) => {}
         _ => return None,
     }
     let Some(tls) = options.tls.as_ref().filter(|_| first[0] == TLS_BEGINS) else {
-        return Some((Begun::Plain(stream), plain));
+        return Some((Transport::Plain(stream), plain));
     };
     match timeout(options.handshake_timeout, TlsAcceptor::from(tls.config()).accept(stream).into_fallible()).await {
         Ok(Ok(stream)) => {
             // Present only after the configured verifier has accepted them.
             let certificate = stream.get_ref().1.peer_certificates().is_some_and(|chain| tls.may_change(chain));
-            Some((Begun::Tls(Box::new(stream)), Peer { certificate, exposed: false }))
+            Some((Transport::Tls(Box::new(stream)), Peer { certificate, exposed: false }))
         }
         Ok(Err((error, stream))) => {
             tracing::debug!(%error, "TLS handshake failed");
@@ -130,7 +130,7 @@ async fn linger(mut stream: TcpStream) -> io::Result<()> {
 async fn converse<S>(
     stream: S,
     handler: Arc<Handler>,
-    (peer, shown): (Peer, Option<Arc<Shown>>),
+    (peer, shown): (Peer, Option<Arc<ClientCertificate>>),
     place: Slot,
     options: &ApiOptions,
     watcher: Watcher,

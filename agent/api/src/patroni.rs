@@ -70,7 +70,7 @@ fn cluster(view: &ClusterView) -> Value {
 /// The same, to be written. As a tree of values a long history takes ten times its text.
 pub(crate) fn cluster_with_history(mut view: ClusterView) -> impl serde::Serialize {
     #[derive(serde::Serialize)]
-    struct Whole {
+    struct ClusterWithHistory {
         #[serde(flatten)]
         present: Value,
         history: Vec<HistoryEntry>,
@@ -78,7 +78,7 @@ pub(crate) fn cluster_with_history(mut view: ClusterView) -> impl serde::Seriali
     let history = std::mem::take(&mut view.history);
     let mut present = cluster(&view);
     present.as_object_mut().map(|fields| fields.remove("history"));
-    Whole { present, history }
+    ClusterWithHistory { present, history }
 }
 
 /// The member that `text` names: its name, `m7`, or 7.

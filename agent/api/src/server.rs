@@ -152,7 +152,7 @@ async fn accept(
     let (all, each) = (options.max_connections.max(1), options.max_each.max(1));
     let doors = Limiter::new(Limits { all, each, yields: Yields::Oldest });
     let options = Arc::new(options);
-    let mut crowd = Crowd::default();
+    let mut crowd = OverloadLog::default();
     loop {
         let accepted = tokio::select! {
             // An error means that `Api` was dropped: the same as a stop.
@@ -202,13 +202,13 @@ async fn accept(
 
 /// Says now and then that the port is full, and who came last.
 #[derive(Default)]
-struct Crowd {
+struct OverloadLog {
     told: Option<Instant>,
 }
 
-// === impl Crowd ===
+// === impl OverloadLog ===
 
-impl Crowd {
+impl OverloadLog {
     fn tell(&mut self, from: IpAddr) {
         let now = Instant::now();
         if self.told.is_none_or(|told| now.duration_since(told) >= TELL) {

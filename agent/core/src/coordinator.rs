@@ -15,10 +15,10 @@ mod events;
 mod forced;
 mod freeze;
 mod housekeeping;
-mod insist;
-mod mixed;
+mod mixed_versions;
 mod outage;
 mod outside;
+mod proposal_retry;
 mod reasons;
 mod renewals;
 mod replacement;
@@ -55,7 +55,7 @@ pub struct Coordinator {
     pub(crate) held: Option<(Clocks, Position)>,
     pub(crate) reads: BTreeMap<u64, PendingRead>,
     pub(crate) next: u64,
-    pub(crate) unsettled: BTreeMap<u64, insist::Unsettled>,
+    pub(crate) unsettled: BTreeMap<u64, proposal_retry::PendingProposal>,
     pub(crate) replacement: Option<Replacement>,
     pub(crate) renewed: Option<(Epoch, Clocks)>,
     /// How fast the primary's history grows, per second: bounds what is lost where commits wait for nobody.

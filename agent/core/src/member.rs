@@ -13,6 +13,8 @@
 
 mod advance;
 mod apply_time;
+mod backoff;
+mod dispatch;
 mod drain;
 mod events;
 mod following;
@@ -24,7 +26,6 @@ mod operation;
 mod orders;
 mod outage;
 mod outcomes;
-mod pauses;
 mod process;
 mod promises;
 mod reclone;
@@ -35,7 +36,6 @@ mod server;
 mod serving;
 mod starting;
 mod sync;
-mod take;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -49,7 +49,7 @@ pub use record::{Exchange, Record};
 pub use server::{HeldFacts, Server, What};
 pub use sync::{AttachedReplica, SyncOp};
 
-use pauses::StartLimiter;
+use backoff::StartLimiter;
 use promises::Vacating;
 use reclone::Reclone;
 

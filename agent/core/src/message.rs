@@ -9,7 +9,7 @@
 //! ```
 
 mod join;
-mod news;
+mod notification;
 mod order;
 mod renew;
 mod report;
@@ -17,7 +17,7 @@ mod report;
 use serde::{Deserialize, Serialize};
 
 pub use join::{Join, JoinReply};
-pub use news::{Announce, Notice, NoticeKind};
+pub use notification::{Announce, Notice, NoticeKind};
 pub use order::{Answer, FrozenAnswer, Order, Unfit};
 pub use renew::{PeerSummary, Renew, RenewReply};
 pub use report::{LastWritable, Memory, Receiver, Report, Role, ServerStatus};

@@ -3,10 +3,10 @@
 //! High availability depends on the managed ones: another value would lose acknowledged writes or lock the agent out. They are
 //! rejected by name, in the configuration file and in a pod template, instead of being silently overridden.
 
-mod at_login;
+mod init_sql;
 
 use crate::ids::EngineKind;
-pub use at_login::only_sets;
+pub use init_sql::only_sets;
 
 /// A server setting that is not taken.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -156,7 +156,7 @@ fn check_strictly(engine: EngineKind, given: &str, value: &str) -> Result<(), Ba
 /// # Errors
 /// [`BadServerSetting::Runs`].
 pub fn check_run(engine: EngineKind, given: &str, value: &str) -> Result<(), BadServerSetting> {
-    let runs = engine != EngineKind::Postgres && at_login::is_run(&plain_name(given)) && !only_sets(value);
+    let runs = engine != EngineKind::Postgres && init_sql::is_run(&plain_name(given)) && !only_sets(value);
     if runs { Err(BadServerSetting::Runs(given.to_owned())) } else { Ok(()) }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! `chaos/reference/generate.py` copies the settings' doc comments into `docs/reference/configuration.md`.
 
-mod first;
+mod initial;
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::with_margin;
 
-pub use first::FirstSettings;
+pub use initial::FirstSettings;
 
 /// A replica that keeps up has so much to apply at times, ms.
 const BACKLOG_LEAST: u64 = 200;

@@ -36,12 +36,14 @@ pub(crate) async fn run(client: &Client, command: Option<&CertsCommand>, output:
             crate::print(output, &certificates, || tables::certificates(&view))
         }
         Some(CertsCommand::DatabaseCa) => crate::database_ca::print(client, output).await,
-        Some(CertsCommand::Rotate(rotation)) => Change { client, rotation, output, place: Place::open(rotation)? }.run().await,
+        Some(CertsCommand::Rotate(rotation)) => {
+            Change { client, rotation, output, place: CaLocation::open(rotation)? }.run().await
+        }
     }
 }
 
 /// Where the CA and its key are kept.
-enum Place {
+enum CaLocation {
     /// A directory that `regent certs` has made.
     Directory(PathBuf),
     /// The cluster's Secret, on its way.
@@ -63,7 +65,7 @@ struct Change<'a> {
     client: &'a Client,
     rotation: &'a Rotation,
     output: Output,
-    place: Place,
+    place: CaLocation,
 }
 
 /// What the members' own words say. `own`: the keys of the CAs that are kept, the newest first.
@@ -99,9 +101,9 @@ fn failed(error: CertsError) -> Failure {
     Failure::Usage(error.to_string())
 }
 
-// === impl Place ===
+// === impl CaLocation ===
 
-impl Place {
+impl CaLocation {
     fn open(rotation: &Rotation) -> Result<Self, Failure> {
         match &rotation.dir {
             Some(dir) => Ok(Self::Directory(dir.clone())),
@@ -226,14 +228,14 @@ impl Change<'_> {
                 }
             }
             // A changed Secret counts once somebody has put it back.
-            if self.rotation.wait.is_none() || matches!(self.place, Place::Secret(_)) {
+            if self.rotation.wait.is_none() || matches!(self.place, CaLocation::Secret(_)) {
                 return Ok(());
             }
         }
     }
 
     fn say(&self, step: &str, words: &str) -> Result<(), Failure> {
-        if matches!(self.place, Place::Secret(_)) {
+        if matches!(self.place, CaLocation::Secret(_)) {
             eprintln!("regentctl: {words}");
             return Ok(());
         }

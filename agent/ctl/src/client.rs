@@ -19,7 +19,7 @@ pub(crate) struct Client {
 }
 
 /// A member gave no answer.
-enum Silence {
+enum RequestFailure {
     /// It did not get the request.
     NotSent(String),
     /// It may have got it.
@@ -86,12 +86,14 @@ impl Client {
                     failures.push(format!("{}: {}", address.authority, message(&value, StatusCode::SERVICE_UNAVAILABLE)));
                 }
                 Ok((status, value)) => return answer(status, value),
-                Err(Silence::Sent(why)) if body.is_some() => {
+                Err(RequestFailure::Sent(why)) if body.is_some() => {
                     let why = format!("{}: {why}: outcome unknown, run 'regentctl list' before you retry", address.authority);
                     return Err(Failure::Unknown(why));
                 }
-                Err(Silence::Refused(why)) => return Err(Failure::Denied(format!("{}: {why}", address.authority))),
-                Err(Silence::NotSent(why) | Silence::Sent(why)) => failures.push(format!("{}: {why}", address.authority)),
+                Err(RequestFailure::Refused(why)) => return Err(Failure::Denied(format!("{}: {why}", address.authority))),
+                Err(RequestFailure::NotSent(why) | RequestFailure::Sent(why)) => {
+                    failures.push(format!("{}: {why}", address.authority))
+                }
             }
         }
         let hint = "check that an agent runs there, or name another member with --address host:port";
@@ -105,9 +107,9 @@ impl Client {
         method: &Method,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<(StatusCode, Value), Silence> {
+    ) -> Result<(StatusCode, Value), RequestFailure> {
         let known = match &self.connection.tunnels {
-            Some(tunnels) if body.is_some() => tunnels.tokens().await.map_err(|why| Silence::Refused(why.to_string()))?,
+            Some(tunnels) if body.is_some() => tunnels.tokens().await.map_err(|why| RequestFailure::Refused(why.to_string()))?,
             _ => &self.connection.tokens,
         };
         let mut tokens = known.iter().filter(|_| body.is_some());
@@ -128,22 +130,24 @@ impl Client {
         path: &str,
         body: Option<&Value>,
         token: Option<&String>,
-    ) -> Result<(StatusCode, Value), Silence> {
+    ) -> Result<(StatusCode, Value), RequestFailure> {
         let limit = self.connection.timeout;
         let way = match &self.connection.tunnels {
             // A login that `kubectl` does first has its own time.
-            Some(tunnels) => tunnels.to(address.pod()).await.map_err(Silence::NotSent)?,
+            Some(tunnels) => tunnels.to(address.pod()).await.map_err(RequestFailure::NotSent)?,
             None => address.authority.clone(),
         };
         let stream = match timeout(limit, self.connect(address, &way)).await {
             Ok(Ok(stream)) => stream,
-            Ok(Err(why)) => return Err(Silence::NotSent(why)),
-            Err(_) => return Err(Silence::NotSent(format!("no connection within {limit:?}"))),
+            Ok(Err(why)) => return Err(RequestFailure::NotSent(why)),
+            Err(_) => return Err(RequestFailure::NotSent(format!("no connection within {limit:?}"))),
         };
         let request = Request { method: method.clone(), path, token: token.map(String::as_str), body };
         let sent = timeout(limit, stream.send(&address.authority, request)).await;
-        let reply = sent.map_err(|_| Silence::Sent(format!("no answer within {limit:?}")))?.map_err(|error| silence(&error))?;
-        let value = reply.json().map_err(|_| Silence::Sent("the response is not JSON: is this a Regent API port?".to_owned()))?;
+        let reply =
+            sent.map_err(|_| RequestFailure::Sent(format!("no answer within {limit:?}")))?.map_err(|error| silence(&error))?;
+        let value =
+            reply.json().map_err(|_| RequestFailure::Sent("the response is not JSON: is this a Regent API port?".to_owned()))?;
         Ok((reply.status, value))
     }
 
@@ -158,13 +162,13 @@ impl Client {
     }
 }
 
-fn silence(error: &Error) -> Silence {
+fn silence(error: &Error) -> RequestFailure {
     match error {
-        Error::Invalid => Silence::NotSent(error.to_string()),
-        Error::CertificateRefused(_) => Silence::Refused(format!(
+        Error::Invalid => RequestFailure::NotSent(error.to_string()),
+        Error::CertificateRefused(_) => RequestFailure::Refused(format!(
             "{error}: pass --cert and --key of a pair that the cluster's CA signed and that is valid now"
         )),
-        Error::Broken(_) => Silence::Sent(format!("{error}: is this a Regent API port?")),
+        Error::Broken(_) => RequestFailure::Sent(format!("{error}: is this a Regent API port?")),
     }
 }
 

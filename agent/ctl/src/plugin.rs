@@ -25,7 +25,7 @@ const ELSEWHERE: [&str; 7] = ["address", "config", "token_file", "ca", "cert", "
 
 /// Which database, as it was said.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct KubeTarget {
     /// Its name; none where the namespace has one database only.
     pub(crate) database: Option<String>,
     /// Options for `kubectl`.
@@ -38,7 +38,7 @@ pub(crate) fn is_called(program: Option<&OsStr>) -> bool {
 }
 
 /// Reads the command line of the plugin; ends the process where it cannot be read.
-pub(crate) fn parse() -> (Args, Place) {
+pub(crate) fn parse() -> (Args, KubeTarget) {
     let matches = command().get_matches();
     let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command()).exit());
     (args, place(&matches))
@@ -78,7 +78,7 @@ fn with_database(command: Command) -> Command {
     command.arg(Arg::new(DATABASE).value_name("DATABASE").index(1).required(needed).help(help))
 }
 
-fn place(matches: &ArgMatches) -> Place {
+fn place(matches: &ArgMatches) -> KubeTarget {
     let given = |id: &str| matches.get_one::<String>(id).cloned();
     // One word each: a value that begins with `-` stays a value.
     let options = PLACE.iter().filter_map(|(id, ..)| Some(format!("--{id}={}", given(id)?))).collect();
@@ -86,7 +86,7 @@ fn place(matches: &ArgMatches) -> Place {
     while let Some((_, below)) = leaf.subcommand() {
         leaf = below;
     }
-    Place { database: leaf.try_get_one::<String>(DATABASE).ok().flatten().cloned(), options }
+    KubeTarget { database: leaf.try_get_one::<String>(DATABASE).ok().flatten().cloned(), options }
 }
 
 #[cfg(test)]
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
     use crate::args::Command as Asked;
 
-    fn read(words: &str) -> Result<(Args, Place), String> {
+    fn read(words: &str) -> Result<(Args, KubeTarget), String> {
         let matches = command().try_get_matches_from(words.split(' ')).map_err(|error| error.to_string())?;
         Ok((Args::from_arg_matches(&matches).map_err(|error| error.to_string())?, place(&matches)))
     }
@@ -103,13 +103,13 @@ mod tests {
     fn the_first_word_of_every_command_names_the_database() {
         command().debug_assert();
         let (_, place) = read("kubectl-regent list -n prod shop").unwrap();
-        assert_eq!(place, Place { database: Some("shop".to_owned()), options: vec!["--namespace=prod".to_owned()] });
+        assert_eq!(place, KubeTarget { database: Some("shop".to_owned()), options: vec!["--namespace=prod".to_owned()] });
         let (args, place) = read("kubectl-regent reinit shop shop-1 --context=a -y").unwrap();
         assert!(matches!(args.command, Asked::Reinit { member, yes: true, .. } if member == "shop-1"));
         assert_eq!((place.database.as_deref(), place.options), (Some("shop"), vec!["--context=a".to_owned()]));
         let (args, place) = read("kubectl-regent config set shop durability=strict paused=false").unwrap();
         assert!(matches!(args.command, Asked::Config { .. }) && place.database.as_deref() == Some("shop"));
-        assert_eq!(read("kubectl-regent list").unwrap().1, Place::default());
+        assert_eq!(read("kubectl-regent list").unwrap().1, KubeTarget::default());
         assert!(read("kubectl-regent config set durability=strict").is_err(), "a setting is no database");
     }
 

@@ -12,7 +12,7 @@ use tokio::sync::{Mutex, OnceCell, oneshot};
 use tokio::time::timeout;
 
 use crate::failure::Failure;
-use crate::plugin::Place;
+use crate::plugin::KubeTarget;
 use crate::secret::Secret;
 
 /// Port of the agents' API in every pod.
@@ -48,7 +48,7 @@ struct Tunnel {
 
 impl Tunnels {
     /// Finds the cluster and its pods.
-    pub(crate) fn find(place: &Place) -> Result<Arc<Self>, Failure> {
+    pub(crate) fn find(place: &KubeTarget) -> Result<Arc<Self>, Failure> {
         let selector = match &place.database {
             Some(name) if is_name(name) => format!("{CLUSTER}={name}"),
             Some(name) => return Err(Failure::Usage(format!("'{name}' is not a valid database name"))),

@@ -61,7 +61,7 @@ pub(crate) struct Runtime {
     plain_state: watch::Sender<Arc<regent_core::ClusterState>>,
     leadership: watch::Receiver<regent_consensus::Leadership>,
     records: watch::Sender<(u64, Record)>,
-    switch: mpsc::Sender<act::SwitchAsk>,
+    switch: mpsc::Sender<act::SwitchRequest>,
     local: VecDeque<Event>,
     next_token: u64,
     answers: BTreeMap<u64, AnswerTo>,

@@ -50,7 +50,7 @@ pub(crate) struct Shared {
     /// Changes whenever an operation begins or ends: a status that was asked before is void.
     pub(crate) generation: AtomicU64,
     pub(crate) probe_now: Notify,
-    pub(crate) crowd: crate::server::cpu_saturation::Crowd,
+    pub(crate) crowd: crate::server::cpu_saturation::CpuSaturation,
     /// See [`regent_core::member::Member::status_pace`].
     pub(crate) status_pace: watch::Sender<std::time::Duration>,
     /// See [`regent_core::member::Member::commit_delay`].
@@ -83,11 +83,11 @@ pub(crate) struct Shared {
     pub(crate) membership: RwLock<String>,
     pub(crate) conditions: Conditions,
     pub(crate) tls: regent_consensus::Tls,
-    pub(crate) changing: passwords::Changing,
-    pub(crate) passwords: password_recovery::Lost,
+    pub(crate) changing: passwords::RotationStatus,
+    pub(crate) passwords: password_recovery::PasswordRecovery,
     pub(crate) people: user_accounts::UserAccounts,
-    pub(crate) cutting: snapshot_barrier::Cutting,
-    pub(crate) verify: verify::Verifying,
+    pub(crate) cutting: snapshot_barrier::SnapshotBarrier,
+    pub(crate) verify: verify::VerifyState,
     /// Whether the supervisor can exchange the data directory for a restored one.
     pub(crate) takes_in: AtomicBool,
     /// Whether it removes another cluster's mark from data that came from there.
@@ -97,7 +97,7 @@ pub(crate) struct Shared {
     pub(crate) changes: cdc::CdcStatus,
     /// The server for which the cluster stands by, or did.
     pub(crate) outside: Option<ExternalPrimary>,
-    pub(crate) moving_in: logical::MovingIn,
+    pub(crate) moving_in: logical::MigrationHandle,
 }
 
 // === impl Shared ===

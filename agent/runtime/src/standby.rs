@@ -62,7 +62,7 @@ pub(crate) struct Standby {
 
 /// What this agent has done there. Accounts stay, whoever leads.
 #[derive(Default)]
-struct Turn {
+struct SourceSetup {
     admitted: BTreeSet<MemberId>,
     /// Into whose data: those of before may have known nobody.
     into: Option<Line>,
@@ -146,7 +146,7 @@ impl Standby {
     }
 
     async fn keep(self: Arc<Self>) {
-        let mut turn = Turn::default();
+        let mut turn = SourceSetup::default();
         let mut looked = None;
         loop {
             let state = Arc::clone(&self.shared.consensus().state().borrow().state);

@@ -1,6 +1,6 @@
 //! Compares the server's actual and desired state, and picks the next operation on the main lane.
 
-use super::restoring::Due;
+use super::restoring::SwapStep;
 use super::{Goal, Member, Op, Output, RunningOp, Server, What};
 use crate::time::Clocks;
 
@@ -62,9 +62,9 @@ impl Member {
 
     fn next_op(&mut self, now: Clocks) -> Option<Op> {
         match self.exchange_due(now) {
-            Due::Nothing => {}
-            Due::Waits => return None,
-            Due::Now(op) => return Some(op),
+            SwapStep::Nothing => {}
+            SwapStep::Waits => return None,
+            SwapStep::Now(op) => return Some(op),
         }
         match &self.server {
             Server::Unknown | Server::Up(What::Doomed) => None,

@@ -1,6 +1,6 @@
 //! Drives a replica's receiver, and tracks the sync set under which it acknowledges.
 
-use super::pauses::BACK_OFF_MAX;
+use super::backoff::BACK_OFF_MAX;
 use super::{Goal, Member, Op, RunningOp, Server, What};
 use crate::ids::{EngineKind, Epoch, MemberId};
 use crate::time::Clocks;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use super::backoff::{BACK_OFF_MAX, back_off};
 use super::orders::TO_BE_COPIED;
-use super::pauses::{BACK_OFF_MAX, back_off};
 use super::{Goal, HeldFacts, Member, Op, OpOutcome, Output, Server, What};
 use crate::ids::{EngineKind, MemberId};
 use crate::message::{Answer, Unfit};

@@ -14,7 +14,7 @@ use crate::{EngineKind, Epoch};
 const STARTS: u32 = 3;
 
 /// Whether data must be exchanged before anything else is done with the server.
-pub(super) enum Due {
+pub(super) enum SwapStep {
     /// They are those that they are taken for.
     Nothing,
     /// Nobody can say yet.
@@ -27,20 +27,20 @@ pub(super) enum Due {
 
 impl Member {
     /// The exchange that has begun, whatever was agreed on since; else the one that is to begin.
-    pub(super) fn exchange_due(&mut self, now: Clocks) -> Due {
+    pub(super) fn exchange_due(&mut self, now: Clocks) -> SwapStep {
         let rests = match &self.server {
             Server::Down { .. } => true,
             Server::Up(what) => matches!(what, What::Found | What::Detached | What::Frozen(..)),
             Server::Unknown => false,
         };
         if !rests {
-            return Due::Nothing;
+            return SwapStep::Nothing;
         }
         let exchange = match self.record.exchange {
             Some(begun) => begun,
             None => {
                 self.decline_for_swap();
-                let Some(wanted) = self.wanted_exchange() else { return Due::Nothing };
+                let Some(wanted) = self.wanted_exchange() else { return SwapStep::Nothing };
                 // On disk before the first file moves: else nobody knew afterwards which data these are.
                 self.exchange_seq = self.persist(|record| record.exchange = Some(wanted));
                 wanted
@@ -48,9 +48,9 @@ impl Member {
         };
         let waits = self.starts.not_before.is_some_and(|at| now.raw < at.raw) || self.leaving.is_some();
         if waits || !self.is_durable(self.exchange_seq) {
-            return Due::Waits;
+            return SwapStep::Waits;
         }
-        Due::Now(Op::TakeIn { now: self.record.life, life: exchange.life, new: exchange.new })
+        SwapStep::Now(Op::TakeIn { now: self.record.life, life: exchange.life, new: exchange.new })
     }
 
     /// Whether its data directory is the one that counts in `epoch`. The coordinator may have chosen it by a report from before a swap.

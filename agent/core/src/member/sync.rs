@@ -10,10 +10,10 @@
 //!
 //! One act at a time: while a proposal is unanswered the rule does not change, and the other way round.
 
-mod acts;
+mod actions;
 mod backlog;
-mod brake;
-mod keep;
+mod commit_throttle;
+mod degradation;
 mod members;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,7 +85,7 @@ pub(crate) struct SyncDriver {
     peers: BTreeMap<MemberId, (PeerSummary, Clocks)>,
     report_age_max: Duration,
     backlog: Backlog,
-    brake: brake::Brake,
+    brake: commit_throttle::CommitThrottle,
     /// Excluded by us, at this sync version.
     excluded: BTreeMap<MemberId, u64>,
     /// Whether their accounts are locked is not known: a lock may have been copied, replicated, or set by a predecessor.

@@ -1,16 +1,16 @@
 //! One pass over all tables: chooses the next query and evaluates the results.
 
-mod place;
+mod progress;
+mod query;
 mod range;
-mod talk;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::{Budget, Key, Piece, Table, Tables, Until};
-pub use place::{Place, Unproven};
+pub use progress::{Place, Unproven};
+pub use query::{Ask, Told};
 use range::{Compared, Range};
-pub use talk::{Ask, Told};
 
 /// Rows of the first piece of a table.
 const ROWS: u64 = 1000;

@@ -11,7 +11,7 @@ use crate::ids::MemberId;
 const PERCENT: f64 = 2.0;
 
 /// One table, as the log of its writes makes it. `None`: deleted.
-struct World {
+struct Simulation {
     log: Vec<(u64, Option<u64>)>,
     /// How much of it the replica has applied.
     applied: usize,
@@ -33,7 +33,7 @@ enum End {
     Differs,
 }
 
-impl World {
+impl Simulation {
     fn new(seed: u64, keys: u64, writes_per_s: u64) -> Self {
         let log: Vec<_> = (0..keys).map(|key| (key, Some(0))).collect();
         let (applied, visible) = (log.len(), log.len());
@@ -162,7 +162,7 @@ proptest! {
 
     #[test]
     fn a_table_that_changes_all_the_time_gives_no_false_alarm(seed: u64, keys in 1_u64..3000, writes in 0_u64..300) {
-        let mut world = World::new(seed, keys, writes);
+        let mut world = Simulation::new(seed, keys, writes);
         let (end, _) = world.play(seed);
         prop_assert_eq!(end, End::Proven);
         let duty = world.worked.as_secs_f64() / world.now.as_secs_f64();
@@ -171,7 +171,7 @@ proptest! {
 
     #[test]
     fn a_wrong_row_is_always_found(seed: u64, keys in 1_u64..3000, at: u64, kind in 0..3) {
-        let mut world = World::new(seed, keys, 0);
+        let mut world = Simulation::new(seed, keys, 0);
         let (key, value) = match kind {
             0 => (at % keys, Some(7)),
             1 => (at % keys, None),
@@ -185,7 +185,7 @@ proptest! {
     /// Writes elsewhere in the table do not hide it, and are not taken for it.
     #[test]
     fn a_wrong_row_among_rows_that_change_is_found_unless_a_write_mends_it(seed: u64, keys in 500_u64..3000, at: u64) {
-        let mut world = World::new(seed, keys, 5);
+        let mut world = Simulation::new(seed, keys, 5);
         let key = at % keys;
         world.wrong.insert(key, Some(7));
         let (end, place) = world.play(seed);
@@ -196,7 +196,7 @@ proptest! {
 
 #[test]
 fn a_pass_goes_on_where_it_was_interrupted() {
-    let mut world = World::new(1, 3000, 0);
+    let mut world = Simulation::new(1, 3000, 0);
     let mut pass = Pass::new(Place::default(), PERCENT, 1);
     while pass.place().after.is_none() {
         let ask = pass.next(world.now);
@@ -214,7 +214,7 @@ fn a_pass_goes_on_where_it_was_interrupted() {
 
 #[test]
 fn rows_that_somebody_writes_on_the_replica_all_the_time_are_a_difference() {
-    let mut world = World::new(1, 100, 0);
+    let mut world = Simulation::new(1, 100, 0);
     let mut pass = Pass::new(Place::default(), PERCENT, 1);
     for step in 0..10_000 {
         world.wrong.insert(7, Some(100 + step));

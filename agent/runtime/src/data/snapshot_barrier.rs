@@ -36,14 +36,14 @@ const LONGEST: Duration = Duration::from_secs(300);
 
 /// The marks that are being written.
 #[derive(Default)]
-pub(crate) struct Cutting {
+pub(crate) struct SnapshotBarrier {
     engine: OnceLock<Arc<dyn DatabaseEngine>>,
-    turn: Mutex<Turn>,
+    turn: Mutex<MarkerOwner>,
 }
 
 /// Whose marks they are.
 #[derive(Default)]
-struct Turn {
+struct MarkerOwner {
     /// Counts the requests: who writes for an older one ends.
     number: u64,
     /// The snapshot's identity.
@@ -100,7 +100,7 @@ pub(crate) async fn ask(shared: &Arc<Shared>, cluster: &ClusterView, wish: &Cut)
     };
     let mut marker = Marker { mark, clock };
     let mut turn = shared.cutting.turn.lock().await;
-    *turn = Turn { number: turn.number + 1, id: wish.id.clone() };
+    *turn = MarkerOwner { number: turn.number + 1, id: wish.id.clone() };
     marker.write(shared).await.map_err(ActError::Unavailable)?;
     tokio::spawn(marker.go_on(Arc::clone(shared), turn.number));
     Ok(json!({ "result": format!("the volume is marked for {} s: take the snapshot now", LONGEST.as_secs()) }))

@@ -13,7 +13,7 @@ use regent_core::message::{Answer, Notice, PeerReply, PeerRequest};
 use regent_core::state::{Applied, Command};
 use regent_core::{MemberId, coordinator, member};
 use regent_node::clock;
-pub(crate) use switch::{SwitchAsk, drive_switch};
+pub(crate) use switch::{SwitchRequest, drive_switch};
 use tokio::time::sleep;
 use tracing::Instrument;
 
@@ -40,7 +40,7 @@ impl Runtime {
             member::Output::Supersede => std::mem::take(&mut self.superseded).cancel(),
             member::Output::SyncOp { id, op } => self.run_sync_op(id, op),
             member::Output::Arm { epoch, deadline } => self.arm(epoch, deadline),
-            member::Output::Disarm { epoch } => self.switch(SwitchAsk::Disarm(epoch)),
+            member::Output::Disarm { epoch } => self.switch(SwitchRequest::Disarm(epoch)),
             member::Output::Kill { reason } => self.kill(reason),
             member::Output::Renew(renew) => self.renew(renew),
             member::Output::Notice(notice) => self.tell(notice),

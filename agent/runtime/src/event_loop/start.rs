@@ -41,8 +41,8 @@ use crate::kubernetes::KubernetesReporter;
 use crate::membership::joining::Membership;
 use crate::membership::leaving::Departure;
 use crate::membership::{joining, leaving, members, quorum_loss};
-use crate::security::password_recovery::Lost;
-use crate::security::passwords::Changing;
+use crate::security::password_recovery::PasswordRecovery;
+use crate::security::passwords::RotationStatus;
 use crate::security::{certificate, passwords, replication_tls};
 use crate::server::probes::Prober;
 use crate::shared::Shared;
@@ -217,7 +217,7 @@ fn share(
         volume: watch::Sender::default(),
         generation: AtomicU64::new(0),
         probe_now: Notify::new(),
-        crowd: crate::server::cpu_saturation::Crowd::default(),
+        crowd: crate::server::cpu_saturation::CpuSaturation::default(),
         status_pace: watch::Sender::new(regent_core::pace::LOOK),
         broken: watch::Sender::default(),
         outgrown: watch::Sender::default(),
@@ -235,18 +235,18 @@ fn share(
         membership: RwLock::default(),
         conditions: Conditions::new(Arc::clone(figures)),
         tls: place.tls.clone(),
-        changing: Changing::default(),
-        passwords: in_pod.map(|_| Lost::in_pod(config)).unwrap_or_default(),
+        changing: RotationStatus::default(),
+        passwords: in_pod.map(|_| PasswordRecovery::in_pod(config)).unwrap_or_default(),
         people: crate::security::user_accounts::UserAccounts::default(),
-        cutting: crate::data::snapshot_barrier::Cutting::default(),
-        verify: crate::server::verify::Verifying::new(config.verify_percent),
+        cutting: crate::data::snapshot_barrier::SnapshotBarrier::default(),
+        verify: crate::server::verify::VerifyState::new(config.verify_percent),
         takes_in: AtomicBool::new(false),
         disowns: AtomicBool::new(false),
         wire: replication_tls::TlsStatus::default(),
         clients: crate::security::client_rules::RulesStatus::default(),
         changes: crate::data::cdc::CdcStatus::default(),
         outside: stands_by.and_then(|move_in| regent_node::external::ExternalPrimary::new(move_in, &config.directory)),
-        moving_in: crate::standby::logical::MovingIn::default(),
+        moving_in: crate::standby::logical::MigrationHandle::default(),
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) struct ApiBridge<B> {
 }
 
 /// What was begun ends with whoever waits for it.
-struct Errand<T>(JoinHandle<T>);
+struct AbortOnDrop<T>(JoinHandle<T>);
 
 // === impl ApiBridge ===
 
@@ -34,7 +34,7 @@ impl<B: Backend + 'static> ApiBridge<B> {
         &self,
         errand: impl FnOnce(Arc<B>) -> F,
     ) -> Option<T> {
-        let mut errand = Errand(self.home.spawn(errand(Arc::clone(&self.backend))));
+        let mut errand = AbortOnDrop(self.home.spawn(errand(Arc::clone(&self.backend))));
         (&mut errand.0).await.ok()
     }
 }
@@ -101,7 +101,7 @@ fn ends() -> ActError {
     ActError::Unknown("this agent is shutting down: check the status on another member before you retry".to_owned())
 }
 
-impl<T> Drop for Errand<T> {
+impl<T> Drop for AbortOnDrop<T> {
     fn drop(&mut self) {
         self.0.abort();
     }

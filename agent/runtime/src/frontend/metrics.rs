@@ -15,11 +15,11 @@ pub(crate) struct Metrics {
     pub(crate) figures: Arc<Figures>,
     me: MemberId,
     /// `None` before the first state.
-    counted: Mutex<Option<Counted>>,
+    counted: Mutex<Option<HistoryCursor>>,
 }
 
 /// What was counted, or needs not be.
-struct Counted {
+struct HistoryCursor {
     /// The newest epoch that was begun, or came to nothing.
     newest: Epoch,
     /// The switchover that was under way in the last state.
@@ -71,14 +71,14 @@ impl Metrics {
         let (asked, last) = counted.take().map_or((None, None), |counted| (counted.asked, counted.last));
         let Some(newest) = newest else {
             let newest = state.history.back().map_or(Epoch(0), |entry| entry.epoch);
-            *counted = Some(Counted { newest, asked: state.switchover.clone(), last });
+            *counted = Some(HistoryCursor { newest, asked: state.switchover.clone(), last });
             return;
         };
         let given_up = asked.as_ref().filter(|asked| asked.epoch == state.epoch && state.switchover.is_none());
         if let Some(asked) = given_up.filter(|asked| state.names(self.me, asked.epoch)) {
             self.figures.failover.ended(wanted(asked), false);
         }
-        let mut next = Counted { newest, asked: state.switchover.clone(), last };
+        let mut next = HistoryCursor { newest, asked: state.switchover.clone(), last };
         let ended = |entry: &&HistoryEntry| matches!(entry.outcome, Outcome::Served | Outcome::Failed);
         for entry in state.history.iter().filter(ended).filter(|entry| entry.epoch > newest) {
             next.newest = entry.epoch;

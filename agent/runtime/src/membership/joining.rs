@@ -98,7 +98,7 @@ pub(crate) async fn find_place(config: &Arc<Config>, figures: &Arc<Metrics>, log
     }
     if let Some(id) = config.written_id().filter(|_| config.is_first()) {
         let tls = load_tls(config, Some(id))?;
-        let round = Asker { config, tls: tls.clone(), id: Some(id), directory }.round(&[]).await;
+        let round = JoinClient { config, tls: tls.clone(), id: Some(id), directory }.round(&[]).await;
         match (round.taken, round.never) {
             (Some((_, peers)), _) => return Ok(place(id, true, tls, peers)),
             (None, Some(why)) if config.join.is_empty() => {
@@ -118,7 +118,7 @@ async fn join(config: &Arc<Config>, directory: u64, figures: &Arc<Metrics>, logs
     let id = if own_certificate { tls.member() } else { config.written_id().filter(|_| !config.is_first()) };
     let newcomer = Arc::new(Newcomer::new(config, logs));
     let mut api: Option<Api> = None;
-    let asker = Asker { config, tls, id, directory };
+    let asker = JoinClient { config, tls, id, directory };
     let mut said: Option<(String, Instant)> = None;
     loop {
         let round = asker.round(&[]).await;
@@ -149,16 +149,16 @@ async fn join(config: &Arc<Config>, directory: u64, figures: &Arc<Metrics>, logs
 }
 
 /// Asks around.
-pub(crate) struct Asker<'a> {
+pub(crate) struct JoinClient<'a> {
     pub(crate) config: &'a Config,
     pub(crate) tls: Tls,
     pub(crate) id: Option<MemberId>,
     pub(crate) directory: u64,
 }
 
-// === impl Asker ===
+// === impl JoinClient ===
 
-impl Asker<'_> {
+impl JoinClient<'_> {
     fn request(&self) -> PeerRequest {
         let (info, engine) = (self.config.own_info(), self.config.engine);
         PeerRequest::Join(Box::new(Join {
@@ -234,7 +234,7 @@ pub(crate) fn belong(config: &Arc<Config>, place: &Membership, shared: &Arc<Shar
     let (config, shared) = (Arc::clone(config), Arc::clone(shared));
     let (tls, directory) = (place.tls.clone(), place.directory);
     tokio::spawn(async move {
-        let asker = Asker { config: &config, tls, id: Some(shared.me), directory };
+        let asker = JoinClient { config: &config, tls, id: Some(shared.me), directory };
         let begun = Instant::now();
         loop {
             let consensus = shared.consensus();

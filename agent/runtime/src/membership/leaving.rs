@@ -24,7 +24,7 @@ use regent_node::state::record::RecordFile;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::joining::{Asker, Membership, addresses};
+use super::joining::{JoinClient, Membership, addresses};
 use super::members;
 use crate::shared::Shared;
 
@@ -131,7 +131,8 @@ impl Departure {
             return;
         }
         tracing::info!("The StatefulSet was scaled down and this pod will not be recreated; leaving the cluster");
-        let asker = Asker { config: &self.config, tls: self.tls.clone(), id: Some(self.shared.me), directory: self.directory };
+        let asker =
+            JoinClient { config: &self.config, tls: self.tls.clone(), id: Some(self.shared.me), directory: self.directory };
         let mut said = String::new();
         loop {
             let waits = self.retire().await.err().unwrap_or_default();

@@ -18,11 +18,11 @@ use crate::frontend::backend::ALIVE;
 pub(crate) struct Newcomer {
     config: Arc<Config>,
     logs: LogControl,
-    asked: RwLock<Asked>,
+    asked: RwLock<JoinAttempt>,
 }
 
 /// The last round of questions.
-struct Asked {
+struct JoinAttempt {
     at: Clocks,
     /// Why nobody took it in.
     why: String,
@@ -32,13 +32,13 @@ struct Asked {
 
 impl Newcomer {
     pub(crate) fn new(config: &Arc<Config>, logs: &LogControl) -> Self {
-        let asked = RwLock::new(Asked { at: clock::now(), why: String::new() });
+        let asked = RwLock::new(JoinAttempt { at: clock::now(), why: String::new() });
         Self { config: Arc::clone(config), logs: Arc::clone(logs), asked }
     }
 
     /// It has asked everybody again.
     pub(crate) fn asked(&self, why: &str) {
-        *self.asked.write().unwrap_or_else(PoisonError::into_inner) = Asked { at: clock::now(), why: why.to_owned() };
+        *self.asked.write().unwrap_or_else(PoisonError::into_inner) = JoinAttempt { at: clock::now(), why: why.to_owned() };
     }
 
     fn status(&self) -> String {

@@ -35,16 +35,16 @@ const ANSWER: Duration = Duration::from_millis(300);
 
 /// Whom a person has given up.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Lost {
+pub(crate) struct LostMembers {
     /// Where their agents were.
     addresses: BTreeMap<MemberId, String>,
     /// The highest id that this member knows of.
     highest: MemberId,
 }
 
-// === impl Lost ===
+// === impl LostMembers ===
 
-impl Lost {
+impl LostMembers {
     /// All but this member, if these are who was named and nobody is there.
     ///
     /// # Errors
@@ -95,7 +95,7 @@ impl Lost {
 /// Before Raft begins: what the note of an earlier agent says, unless somebody has come back since.
 pub(crate) async fn obey(config: &Config, place: &Membership) -> anyhow::Result<()> {
     let path = config.directory.join(NOTE);
-    let Some(lost) = Lost::read(&path)? else { return Ok(()) };
+    let Some(lost) = LostMembers::read(&path)? else { return Ok(()) };
     if let Err(why) = lost.check_unreachable().await {
         tracing::warn!(why, "Cancelled the recovery from quorum loss: a member declared lost is reachable again");
     } else {

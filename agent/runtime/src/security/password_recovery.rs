@@ -11,15 +11,15 @@ use regent_node::config::{Config, read_given};
 
 /// Whether lost passwords are replaced, and when.
 #[derive(Debug, Default)]
-pub(crate) struct Lost {
+pub(crate) struct PasswordRecovery {
     /// The one that was made for the application of this cluster; none outside of pods.
     made: Option<Secret>,
     found: AtomicBool,
 }
 
-// === impl Lost ===
+// === impl PasswordRecovery ===
 
-impl Lost {
+impl PasswordRecovery {
     /// For a member in a pod, whose Secret has all passwords.
     pub(crate) fn in_pod(config: &Config) -> Self {
         let beside = config.database.as_ref().map(|database| database.admin_password_file.with_file_name("application"));

@@ -42,7 +42,7 @@ const REFUSED: [&str; 3] = ["denied", "password authentication failed", "not con
 
 /// What a change waits for, for people; empty when there is none.
 #[derive(Debug, Default)]
-pub(crate) struct Changing(RwLock<String>);
+pub(crate) struct RotationStatus(RwLock<String>);
 
 struct Rotation {
     shared: Arc<Shared>,
@@ -93,9 +93,9 @@ async fn wanted(own: &[Secret; 2]) -> Option<[String; 2]> {
     spawn_blocking(move || Some([admin.wanted()?, member.wanted()?])).await.ok()?
 }
 
-// === impl Changing ===
+// === impl RotationStatus ===
 
-impl Changing {
+impl RotationStatus {
     pub(crate) fn words(&self) -> Option<String> {
         let words = self.0.read().unwrap_or_else(PoisonError::into_inner);
         (!words.is_empty()).then(|| words.clone())

@@ -98,7 +98,7 @@ pub(crate) async fn donate(
     let fifo = fifo_path(&shared.run_dir, "donate");
     let Some(job) = engine.donation(&fifo) else { return Err("this engine clones directly from the server".to_owned()) };
     // The supervisor runs one job at a time: who comes second is told so at once instead of waiting for a stream.
-    let giving = Giving::begin(&shared, &fifo).ok_or("the donor is serving another clone: try again later")?;
+    let giving = DonorGuard::begin(&shared, &fifo).ok_or("the donor is serving another clone: try again later")?;
     // A tool that meets a server which is still starting may wait for it, and hold the receiver of the copy up meanwhile.
     if let Err(error) = engine.status(ANSWERS).await {
         return Err(format!("the server does not answer, try again later: {error}"));
@@ -136,21 +136,21 @@ pub(crate) async fn donate(
 }
 
 /// The one copy that is given at a time.
-struct Giving {
+struct DonorGuard {
     shared: Arc<Shared>,
     fifo: PathBuf,
 }
 
-// === impl Giving ===
+// === impl DonorGuard ===
 
-impl Giving {
+impl DonorGuard {
     fn begin(shared: &Arc<Shared>, fifo: &Path) -> Option<Self> {
         let was_free = !shared.donating.swap(true, Ordering::Relaxed);
         was_free.then(|| Self { shared: Arc::clone(shared), fifo: fifo.to_owned() })
     }
 }
 
-impl Drop for Giving {
+impl Drop for DonorGuard {
     fn drop(&mut self) {
         self.shared.donating.store(false, Ordering::Relaxed);
         let _gone = std::fs::remove_file(&self.fifo);

@@ -29,14 +29,14 @@ const LOOKS: u32 = 6;
 
 /// What the probes know of it.
 #[derive(Debug, Default)]
-pub(crate) struct Crowd {
+pub(crate) struct CpuSaturation {
     late: Notify,
     is_there: AtomicBool,
 }
 
-// === impl Crowd ===
+// === impl CpuSaturation ===
 
-impl Crowd {
+impl CpuSaturation {
     /// A probe has ended.
     pub(crate) fn note(&self, error: Option<&EngineError>) {
         if error.is_some_and(|error| error.fault == Fault::Timeout) {

@@ -21,7 +21,7 @@ use regent_engine::Contents;
 use tokio::sync::Notify;
 
 /// What the tasks of one member share.
-pub(crate) struct Verifying {
+pub(crate) struct VerifyState {
     /// Of one processor.
     percent: f64,
     contents: OnceLock<Arc<dyn Contents>>,
@@ -37,9 +37,9 @@ pub(crate) struct Verifying {
     wake: Notify,
 }
 
-// === impl Verifying ===
+// === impl VerifyState ===
 
-impl Verifying {
+impl VerifyState {
     pub(crate) fn new(percent: f64) -> Self {
         Self {
             percent,

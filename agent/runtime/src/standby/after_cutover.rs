@@ -7,7 +7,7 @@ use regent_core::{ClusterState, Reason};
 use regent_node::clock::wall_ms;
 use regent_node::external::site::Site;
 
-use super::permit::Heir;
+use super::permit::PrimaryPermit;
 use super::{LOOK, PROPOSE, Standby};
 
 // === impl Standby ===
@@ -47,7 +47,7 @@ impl Standby {
     }
 
     async fn fence_site(&self, state: &ClusterState, address: &str) -> bool {
-        if let Err(error) = self.shut(&Heir(&self.shared, state.epoch)).await {
+        if let Err(error) = self.shut(&PrimaryPermit(&self.shared, state.epoch)).await {
             tracing::error!(%error, "The other site is reachable again and could not be fenced");
             return false;
         }
@@ -81,7 +81,7 @@ impl Standby {
         // Stopped, or gone: as it should be.
         let mut open = self.is_open().await;
         if open && state.gave_up_outside() {
-            match self.shut(&Heir(&self.shared, state.epoch)).await {
+            match self.shut(&PrimaryPermit(&self.shared, state.epoch)).await {
                 Ok(_) => {
                     tracing::warn!(address, "Fenced the source server, which was declared lost and is reachable again");
                     open = false;

@@ -10,7 +10,7 @@ use regent_core::{Epoch, MemberId, Position, standby};
 use regent_engine::{EngineError, Fault, Permit};
 use regent_node::external::ExternalPrimary;
 
-use super::permit::Term;
+use super::permit::EpochPermit;
 use super::{CONFIRM, PROPOSE, Standby};
 use crate::event_loop::Event;
 
@@ -69,7 +69,7 @@ impl Standby {
         {
             tracing::debug!(%error, "The other site may take longer to stop");
         }
-        let permit = Term { shared: &self.shared, epoch };
+        let permit = EpochPermit { shared: &self.shared, epoch };
         tracing::info!(address = self.address(), "Fencing the external primary");
         self.announce(epoch, false).await;
         match self.end_writes(&permit).await {

@@ -26,7 +26,7 @@ const AGAIN: Duration = Duration::from_secs(3);
 
 /// Idle unless the settings say `logical`.
 #[derive(Default)]
-pub(crate) struct MovingIn {
+pub(crate) struct MigrationHandle {
     /// Held for a turn, and for a take-over.
     mover: OnceLock<Mutex<Migration>>,
     /// How far it is, or what is wrong.
@@ -86,9 +86,9 @@ async fn turns(shared: &Shared) {
     }
 }
 
-// === impl MovingIn ===
+// === impl MigrationHandle ===
 
-impl MovingIn {
+impl MigrationHandle {
     /// Whether this cluster moves in so, or did.
     pub(crate) fn is_wanted(&self) -> bool {
         self.mover.get().is_some()

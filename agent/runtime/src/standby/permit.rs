@@ -11,16 +11,16 @@ use super::{CONFIRM, PROPOSE};
 use crate::shared::Shared;
 
 /// The right to change it in one epoch.
-pub(super) struct Term<'a> {
+pub(super) struct EpochPermit<'a> {
     pub(super) shared: &'a Shared,
     pub(super) epoch: Epoch,
 }
 
 /// The right to close what was given up for lost, and came back: the primary's, in its epoch.
-pub(super) struct Heir<'a>(pub(super) &'a Shared, pub(super) Epoch);
+pub(super) struct PrimaryPermit<'a>(pub(super) &'a Shared, pub(super) Epoch);
 
 #[async_trait]
-impl Permit for Term<'_> {
+impl Permit for EpochPermit<'_> {
     async fn holds(&self) -> bool {
         let consensus = self.shared.consensus();
         if consensus.read_index(CONFIRM).await.is_err() {
@@ -32,7 +32,7 @@ impl Permit for Term<'_> {
 }
 
 #[async_trait]
-impl Permit for Heir<'_> {
+impl Permit for PrimaryPermit<'_> {
     async fn holds(&self) -> bool {
         let consensus = self.0.consensus();
         // It serves already, so this changes nothing; and it is agreed on only while this member is the primary.

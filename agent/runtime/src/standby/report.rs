@@ -14,8 +14,8 @@ use regent_node::external::site::Site;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use super::permit::Term;
-use super::{LOOK, PROPOSE, Standby, Turn};
+use super::permit::EpochPermit;
+use super::{LOOK, PROPOSE, SourceSetup, Standby};
 
 /// Where anything listens, a connection is there within this.
 const LISTENS: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ fn shared_id(state: &ClusterState, there: &ClusterView) -> Option<MemberId> {
 
 impl Standby {
     /// One look, and what follows from it.
-    pub(super) async fn report(&self, state: &ClusterState, turn: &mut Turn) -> Report {
+    pub(super) async fn report(&self, state: &ClusterState, turn: &mut SourceSetup) -> Report {
         let mut report =
             Report { role: Role::Primary, epoch: state.epoch, wall_ms: regent_node::clock::wall_ms(), ..Report::default() };
         if let Some((_, site)) = self.known() {
@@ -122,7 +122,7 @@ impl Standby {
     }
 
     /// Nothing is made there before everything was asked.
-    async fn let_members_in(&self, state: &ClusterState, turn: &mut Turn) -> Result<(), String> {
+    async fn let_members_in(&self, state: &ClusterState, turn: &mut SourceSetup) -> Result<(), String> {
         let members: BTreeSet<MemberId> = state.databases().map(|(id, _)| id).collect();
         let now = self.known().and_then(|(known, _)| known.line_there(state));
         if turn.into.as_ref().zip(now.as_ref()).is_some_and(|(into, now)| into.kin(now) != Kin::Near) {
@@ -182,7 +182,7 @@ impl Standby {
             return;
         }
         if closed {
-            let permit = Term { shared: &self.shared, epoch: primary.epoch };
+            let permit = EpochPermit { shared: &self.shared, epoch: primary.epoch };
             if let Err(error) = self.open(&permit).await {
                 tracing::error!(%error, "The external primary is fenced but should accept writes");
                 return;

@@ -12,7 +12,7 @@ use crate::event_loop::{Event, Runtime};
 use crate::shared::Shared;
 
 /// What goes to the dead-man's switch.
-pub(crate) enum SwitchAsk {
+pub(crate) enum SwitchRequest {
     Arm { epoch: Epoch, deadline: Deadline, ask: Box<Ask> },
     Disarm(Epoch),
 }
@@ -26,11 +26,11 @@ impl Runtime {
         let ns = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let Deadline(Clocks { boot, raw }) = deadline;
         let ask = Ask::Arm { nonce: nonce.0, epoch: epoch.0, boot_ns: ns(boot), raw_ns: ns(raw), kill_budget_ms };
-        self.switch(SwitchAsk::Arm { epoch, deadline, ask: Box::new(ask) });
+        self.switch(SwitchRequest::Arm { epoch, deadline, ask: Box::new(ask) });
     }
 
     /// In order: an `Arm` that overtook a `Disarm` would kill the next run at the old deadline.
-    pub(super) fn switch(&mut self, ask: SwitchAsk) {
+    pub(super) fn switch(&mut self, ask: SwitchRequest) {
         if let Err(error) = self.switch.try_send(ask) {
             tracing::error!(%error, "Cannot send a lease deadline: the supervisor is too slow");
         }
@@ -38,10 +38,10 @@ impl Runtime {
 }
 
 /// Hands deadlines to the supervisor, one after the other.
-pub(crate) async fn drive_switch(shared: Arc<Shared>, mut asks: mpsc::Receiver<SwitchAsk>) {
+pub(crate) async fn drive_switch(shared: Arc<Shared>, mut asks: mpsc::Receiver<SwitchRequest>) {
     while let Some(ask) = asks.recv().await {
         match ask {
-            SwitchAsk::Arm { epoch, deadline, ask } => {
+            SwitchRequest::Arm { epoch, deadline, ask } => {
                 let result = shared.host().ask(*ask, ASK).await;
                 if let Err(error) = &result {
                     tracing::warn!(%epoch, %error, "The supervisor did not accept the lease deadline");
@@ -49,7 +49,7 @@ pub(crate) async fn drive_switch(shared: Arc<Shared>, mut asks: mpsc::Receiver<S
                 let input = member::Input::Armed { epoch, deadline, ok: result.is_ok() };
                 shared.send(Event::Member(Box::new(input))).await;
             }
-            SwitchAsk::Disarm(epoch) => {
+            SwitchRequest::Disarm(epoch) => {
                 if let Err(error) = shared.host().ask(Ask::Disarm { epoch: epoch.0 }, ASK).await {
                     tracing::warn!(%epoch, %error, "The supervisor did not disarm the dead-man's switch");
                 }

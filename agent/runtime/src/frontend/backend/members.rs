@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{ACT, AgentBackend, LEADER, LOOK};
 use crate::membership::members;
-use crate::membership::quorum_loss::Lost;
+use crate::membership::quorum_loss::LostMembers;
 
 /// One of several members answers within this.
 const ASK_EACH: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ impl AgentBackend {
         if member != me {
             return Err(ActError::Unavailable(format!("this is {me}: send the recovery request to {member} itself")));
         }
-        let lost = Lost::named(&self.shared, &lost).await.map_err(ActError::Conflict)?;
+        let lost = LostMembers::named(&self.shared, &lost).await.map_err(ActError::Conflict)?;
         if dry_run {
             return Ok(
                 json!({ "dry_run": true, "message": format!("the agent of {me} would restart as the only member, and fence its server if it is primary") }),

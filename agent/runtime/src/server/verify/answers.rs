@@ -10,7 +10,7 @@ use regent_engine::{Contents, EngineError, Fault};
 use regent_node::clock;
 use tokio::time::{Instant, sleep};
 
-use super::Verifying;
+use super::VerifyState;
 use crate::shared::Shared;
 
 /// Longest list of tables.
@@ -22,9 +22,9 @@ const REACH: Duration = Duration::from_secs(3);
 /// Between two looks at a position.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-// === impl Verifying ===
+// === impl VerifyState ===
 
-impl Verifying {
+impl VerifyState {
     /// Answers another agent.
     pub(crate) async fn answer(&self, shared: &Shared, question: Question) -> Reply {
         let me = shared.me;

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::answers::{ANSWER, TABLES, has_applied, look, other_digest};
-use super::file::{Kept, KeptFile};
+use super::file::{ProgressFile, SavedProgress};
 use crate::event_loop::Event;
 use crate::shared::Shared;
 
@@ -43,8 +43,8 @@ struct Driver {
     shared: Arc<Shared>,
     contents: Arc<dyn Contents>,
     state: watch::Receiver<Arc<ClusterState>>,
-    file: KeptFile,
-    kept: Kept,
+    file: ProgressFile,
+    kept: SavedProgress,
     written: Instant,
     /// The server was started since the last pass began: what its disk gives back is to be seen.
     started: bool,
@@ -58,7 +58,7 @@ pub(crate) fn start(shared: &Arc<Shared>, engine: &dyn DatabaseEngine, state: wa
         shared.verify.show(VerifyView { waits: "switched off (verify_percent: 0)".to_owned(), ..VerifyView::default() });
         return;
     }
-    let file = KeptFile::new(&shared.home);
+    let file = ProgressFile::new(&shared.home);
     let (kept, shared, written) = (file.read(), Arc::clone(shared), Instant::now());
     let driver = Driver { shared, contents, state, file, kept, written, started: true };
     tokio::spawn(driver.run());
@@ -94,7 +94,7 @@ impl Driver {
     /// The data were copied: what was known of the old ones says nothing.
     async fn forget_if_renewed(&mut self) {
         if self.shared.verify.renewed.swap(false, Ordering::Relaxed) {
-            self.kept = Kept { copied: self.kept.copying, ..Kept::default() };
+            self.kept = SavedProgress { copied: self.kept.copying, ..SavedProgress::default() };
             self.file.write(&self.kept).await;
         }
     }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// What is kept over a restart.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Kept {
+pub(super) struct SavedProgress {
     /// The pass that was interrupted.
     pub(super) place: Option<Place>,
     /// End of the last whole pass that found no difference, ms since 1970.
@@ -26,21 +26,21 @@ pub(super) struct Kept {
 }
 
 /// The file.
-pub(super) struct KeptFile(PathBuf);
+pub(super) struct ProgressFile(PathBuf);
 
-// === impl KeptFile ===
+// === impl ProgressFile ===
 
-impl KeptFile {
+impl ProgressFile {
     pub(super) fn new(directory: &Path) -> Self {
         Self(directory.join("verify.json"))
     }
 
-    pub(super) fn read(&self) -> Kept {
+    pub(super) fn read(&self) -> SavedProgress {
         let text = std::fs::read(&self.0).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    pub(super) async fn write(&self, kept: &Kept) {
+    pub(super) async fn write(&self, kept: &SavedProgress) {
         let (path, text) = (self.0.clone(), serde_json::to_vec(kept).unwrap_or_default());
         // A disk that hangs holds up nothing but this task.
         let written = tokio::task::spawn_blocking(move || write_private(&path, &text)).await;
@@ -71,7 +71,7 @@ mod tests {
             unproven: unproven.clone(),
             differs: vec!["app.public.a".to_owned()],
         };
-        let kept = Kept {
+        let kept = SavedProgress {
             place: Some(place),
             proven_at_ms: Some(4),
             ended_at_ms: Some(5),
@@ -80,11 +80,11 @@ mod tests {
             copying: true,
             copied: true,
         };
-        let read = || KeptFile::new(dir.path()).read();
-        assert_eq!(read(), Kept::default());
-        KeptFile::new(dir.path()).write(&kept).await;
+        let read = || ProgressFile::new(dir.path()).read();
+        assert_eq!(read(), SavedProgress::default());
+        ProgressFile::new(dir.path()).write(&kept).await;
         assert_eq!(read(), kept);
         std::fs::write(dir.path().join("verify.json"), r#"{"place":{"done":"#).expect("written");
-        assert_eq!(read(), Kept::default());
+        assert_eq!(read(), SavedProgress::default());
     }
 }

@@ -9,14 +9,14 @@ const FIRST: Duration = Duration::from_secs(2);
 const LONGEST: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
-pub(super) struct Rest {
+pub(super) struct CopyBackoff {
     /// The last one, and its end.
     last: Option<(Duration, Instant)>,
 }
 
-// === impl Rest ===
+// === impl CopyBackoff ===
 
-impl Rest {
+impl CopyBackoff {
     pub(super) fn begin(&mut self) {
         let length = self.last.map_or(FIRST, |(length, _)| LONGEST.min(length * 2));
         self.last = Some((length, Instant::now() + length));

@@ -12,7 +12,7 @@ use regent_engine::postgres::Logical;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::migration::{Migration, Standing};
+use super::migration::{CopyState, Migration};
 use crate::shared::Shared;
 
 /// A turn that is under way ends within this, unless it copies.
@@ -61,9 +61,9 @@ async fn see_ready(shared: &Shared, mover: &Migration, logical: &Logical, note: 
         Some(why) => Some(why),
         None if lost => lost_obstacle(logical, note).await.map_err(refused)?,
         None => match mover.standing(shared, logical, note).await.map_err(refused)? {
-            Standing::Due(step) => Some(step.to_string()),
-            Standing::Stopped(_, what) | Standing::Unverified(what) | Standing::Waits(what) => Some(what),
-            Standing::Follows(_) => None,
+            CopyState::Due(step) => Some(step.to_string()),
+            CopyState::Stopped(_, what) | CopyState::Unverified(what) | CopyState::Waits(what) => Some(what),
+            CopyState::Follows(_) => None,
         },
     };
     obstacle.map_or(Ok(()), |why| Err(ActError::Conflict(why)))

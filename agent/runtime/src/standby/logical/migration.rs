@@ -10,7 +10,7 @@ use regent_engine::traits::DatabaseEngine;
 use regent_engine::{EngineError, Fault, Finding, Place};
 use tokio::time::Instant;
 
-use super::backoff::Rest;
+use super::backoff::CopyBackoff;
 use crate::shared::Shared;
 
 /// Between two turns while something is under way that people wait for; and else, as each asks the old server all its definitions.
@@ -24,7 +24,7 @@ pub(super) struct Migration {
     place: Place,
     /// A tool may be running for it.
     pub(super) is_copying: bool,
-    rest: Rest,
+    rest: CopyBackoff,
     /// By database, for the copies that this primary has now.
     compared: BTreeMap<String, Compared>,
     /// The last turn left nothing to do.
@@ -32,7 +32,7 @@ pub(super) struct Migration {
 }
 
 /// How the copies are while the old server takes the writes.
-pub(super) enum Standing {
+pub(super) enum CopyState {
     Due(Step),
     /// The subscription of this database has; why, for people.
     Stopped(String, String),
@@ -68,7 +68,7 @@ impl Migration {
             engine: Arc::clone(engine),
             place,
             is_copying: false,
-            rest: Rest::default(),
+            rest: CopyBackoff::default(),
             compared: BTreeMap::new(),
             is_ready: false,
         }
@@ -128,32 +128,32 @@ impl Migration {
     }
 
     /// Changes nothing that people have.
-    pub(super) async fn standing(&self, shared: &Shared, logical: &Logical, note: &Note) -> Result<Standing, EngineError> {
+    pub(super) async fn standing(&self, shared: &Shared, logical: &Logical, note: &Note) -> Result<CopyState, EngineError> {
         logical.connect(shared.host(), note).await?;
         let survey = logical.survey(Some(note)).await?;
         let refused = refusals(&survey);
         match (next_step(note, &survey.seen, refused.is_some()), refused) {
-            (Some(step), _) => return Ok(Standing::Due(step)),
-            (None, Some(why)) => return Ok(Standing::Waits(why)),
+            (Some(step), _) => return Ok(CopyState::Due(step)),
+            (None, Some(why)) => return Ok(CopyState::Waits(why)),
             (None, None) => {}
         }
         if let Some((database, _)) = survey.seen.iter().find(|(_, seen)| seen.here.as_ref().is_some_and(|here| here.has_stopped))
         {
             let why = logical.last_error(shared.host()).await.map(|why| format!(": {why}")).unwrap_or_default();
-            return Ok(Standing::Stopped(
+            return Ok(CopyState::Stopped(
                 database.clone(),
                 format!("the subscription of {database} has stopped and is retrying{why}"),
             ));
         }
         logical.follow(note).await?;
         if let Some(what) = unready(survey.seen.values().filter_map(|seen| seen.here.as_ref())) {
-            return Ok(Standing::Waits(what));
+            return Ok(CopyState::Waits(what));
         }
         for database in note.copies.keys() {
             logical.fill_views(database).await?;
         }
         let why = note.copies.keys().find_map(|database| unverified(database, self.compared.get(database)));
-        Ok(why.map_or_else(|| Standing::Follows(distance(&survey.seen)), Standing::Unverified))
+        Ok(why.map_or_else(|| CopyState::Follows(distance(&survey.seen)), CopyState::Unverified))
     }
 
     /// Nothing is made on either server before everything was asked.
@@ -180,27 +180,27 @@ impl Migration {
         };
         let (words, pause) = match standing {
             // The words of the last failure stay.
-            Standing::Due(Step::Copy(_)) if self.rest.lasts() => return Ok(SOON),
-            Standing::Stopped(database, why) => {
+            CopyState::Due(Step::Copy(_)) if self.rest.lasts() => return Ok(SOON),
+            CopyState::Stopped(database, why) => {
                 if !self.rest.lasts() {
                     self.rest.begin();
                     logical.resume(&database).await?;
                 }
                 (why, SOON)
             }
-            Standing::Due(step) => {
+            CopyState::Due(step) => {
                 say(&step.to_string());
                 tracing::info!(%step, "Migrating");
                 return self.take(shared, logical, note, step).await.map(|()| Duration::ZERO);
             }
-            Standing::Unverified(..) if self.rest.lasts() => return logical.confirm().await.map(|()| SOON),
-            Standing::Unverified(why) => {
+            CopyState::Unverified(..) if self.rest.lasts() => return logical.confirm().await.map(|()| SOON),
+            CopyState::Unverified(why) => {
                 say(&why);
                 (self.compare(logical, note).await?.unwrap_or(why), Duration::ZERO)
             }
-            Standing::Waits(what) => (what, SOON),
-            Standing::Follows(distance) => {
-                (self.rest, self.is_ready) = (Rest::default(), true);
+            CopyState::Waits(what) => (what, SOON),
+            CopyState::Follows(distance) => {
+                (self.rest, self.is_ready) = (CopyBackoff::default(), true);
                 (distance, SELDOM)
             }
         };

@@ -15,7 +15,7 @@ const AGAIN: (Duration, Duration) = (Duration::from_millis(50), Duration::from_s
 
 /// A proposal whose outcome is not known.
 #[derive(Debug)]
-pub(crate) struct Unsettled {
+pub(crate) struct PendingProposal {
     proposal: Command,
     /// When it is made again; `None` while it is under way.
     again: Option<Clocks>,
@@ -28,7 +28,7 @@ impl Coordinator {
     /// As [`Coordinator::propose`]; all copies have the same id.
     pub(super) fn insist(&mut self, proposal: Command) -> u64 {
         let id = self.propose(proposal.clone());
-        self.unsettled.insert(id, Unsettled { proposal, again: None, pause: AGAIN.0 });
+        self.unsettled.insert(id, PendingProposal { proposal, again: None, pause: AGAIN.0 });
         id
     }
 

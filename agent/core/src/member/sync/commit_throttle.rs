@@ -29,16 +29,16 @@ const EASE: f64 = 0.7;
 
 /// How long commits wait.
 #[derive(Debug, Default)]
-pub(super) struct Brake {
+pub(super) struct CommitThrottle {
     delay: Duration,
-    last: Option<Look>,
+    last: Option<BacklogSample>,
     /// Transactions that the best replica applies in a second.
     applies: f64,
 }
 
 /// Transactions at one look.
 #[derive(Clone, Copy, Debug)]
-struct Look {
+struct BacklogSample {
     written: Count,
     applied: Count,
     unapplied: u64,
@@ -61,11 +61,11 @@ impl Count {
     }
 }
 
-// === impl Brake ===
+// === impl CommitThrottle ===
 
-impl Brake {
+impl CommitThrottle {
     /// Aims at half of the `limit`.
-    fn look(&mut self, look: Look, limit: Duration) {
+    fn look(&mut self, look: BacklogSample, limit: Duration) {
         let last = *self.last.get_or_insert(look);
         let Some((writes, applies)) = look.written.rate_since(last.written).zip(look.applied.rate_since(last.applied)) else {
             return;
@@ -110,7 +110,7 @@ impl Member {
     pub(in crate::member) fn watch_backlog(&mut self, now: Clocks) {
         let limit = Duration::from_millis(self.state.settings.max_backlog_ms);
         if limit.is_zero() {
-            self.sync.brake = Brake::default();
+            self.sync.brake = CommitThrottle::default();
             return;
         }
         let Some((at, facts)) = &self.status else { return };
@@ -118,17 +118,17 @@ impl Member {
         let looks = self.state.staying_databases().filter_map(|(member, _)| self.look_at(member, now, written));
         match looks.max_by_key(|look| look.applied.amount) {
             Some(look) => self.sync.brake.look(look, limit),
-            None => self.sync.brake = Brake::default(),
+            None => self.sync.brake = CommitThrottle::default(),
         }
     }
 
-    fn look_at(&self, member: MemberId, now: Clocks, written: Count) -> Option<Look> {
+    fn look_at(&self, member: MemberId, now: Clocks, written: Count) -> Option<BacklogSample> {
         let counts = self.state.sync.mode == SyncMode::Async || self.state.sync.members.contains(&member);
         let may_take_over = counts && !self.state.members.get(&member)?.tags.nofailover && self.sync.streams(member, false);
         let peer = self.sync.peer(member, now).filter(|peer| may_take_over && !peer.wants_reclone)?;
         let (held, unapplied) = (peer.position.as_ref()?.amount(), peer.unapplied?);
         let at = now.raw.saturating_sub(Duration::from_millis(peer.age_ms));
-        Some(Look { written, applied: Count { at, amount: held.saturating_sub(unapplied) }, unapplied })
+        Some(BacklogSample { written, applied: Count { at, amount: held.saturating_sub(unapplied) }, unapplied })
     }
 }
 
