@@ -31,14 +31,14 @@ pub(crate) const SYNCED: Duration = Duration::from_secs(3600);
 pub(crate) const STOP: Duration = Duration::from_secs(1800);
 
 /// What there is to do in a first database.
-pub(crate) struct Found {
+pub(crate) struct BootstrapScripts {
     /// The user's scripts.
     pub(crate) folder: Option<PathBuf>,
     /// The system's time zones, for the tables of MySQL's family.
     pub(crate) zones: Option<PathBuf>,
 }
 
-impl Found {
+impl BootstrapScripts {
     /// Whether a server of MySQL's family must be started for it.
     pub(crate) fn is_work(&self) -> bool {
         self.folder.is_some() || self.zones.is_some()
@@ -71,16 +71,16 @@ pub(crate) async fn end(host: &dyn Host) -> Result<(), EngineError> {
 }
 
 /// Looks for scripts and time zones.
-pub(crate) async fn find(host: &dyn Host, config: &Config) -> Result<Found, EngineError> {
+pub(crate) async fn find(host: &dyn Host, config: &Config) -> Result<BootstrapScripts, EngineError> {
     let folder = config.init_scripts.clone();
     match host.ask(Ask::Run(Job::FindScripts { folder: folder.clone() }), SHORT).await? {
-        Done::Found { scripts, zones } => Ok(Found { folder: folder.filter(|_| scripts > 0), zones }),
+        Done::Found { scripts, zones } => Ok(BootstrapScripts { folder: folder.filter(|_| scripts > 0), zones }),
         other => Err(failed(&other)),
     }
 }
 
 /// Runs them, on a server that is started and stopped for them where one is needed.
-pub(crate) async fn run_scripts(host: &dyn Host, found: &Found, scripts: Scripts) -> Result<(), EngineError> {
+pub(crate) async fn run_scripts(host: &dyn Host, found: &BootstrapScripts, scripts: Scripts) -> Result<(), EngineError> {
     host.progress(0.8, "running the bootstrap scripts");
     let starts = scripts.start.is_some();
     if let Some(start) = scripts.start {

@@ -9,16 +9,17 @@ mod accounts;
 mod adopt;
 mod copy;
 mod dump;
-mod emptied;
 mod engine;
 mod external;
-mod heard;
 mod hold;
 mod launch;
 mod marker;
-mod origins;
+mod memory_tables;
 mod passwords;
+mod proxy_protocol;
+mod read_only_bypass;
 mod receive;
+mod receiver_activity;
 mod recover;
 mod relay;
 mod replaced;
@@ -27,7 +28,6 @@ mod role;
 mod state;
 mod sync;
 mod temporary;
-mod unbound;
 mod upgrade;
 mod user_accounts;
 mod write;
@@ -35,25 +35,25 @@ mod write;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex as StdMutex};
 
-use heard::Heard;
+use receiver_activity::ReceiverActivity;
 use regent_core::EngineKind;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::session::{Call, Kept, Lease, Session, SqlError, Target};
+use crate::mysql_family::session::{Call, Lease, PersistentConnection, Session, SqlError, Target};
 use crate::mysql_family::{commit_throttle, connection_reserve, events, external_files, log_retention};
 
 /// The local MariaDB server.
 pub struct Mariadb {
     pub(crate) config: Config,
     /// Orders; one at a time.
-    control: Arc<Kept>,
+    control: Arc<PersistentConnection>,
     /// Questions: an order that blocks must not silence them.
-    watch: Kept,
+    watch: PersistentConnection,
     /// The write probe: a stalled disk must not silence the questions either.
-    probe: Kept,
+    probe: PersistentConnection,
     client: Target,
     logged: Target,
     /// A marker that missed its deadline: it cannot be taken back, and waits for its replica. At most one.
@@ -63,19 +63,19 @@ pub struct Mariadb {
     logged_write: Arc<Mutex<()>>,
     /// Holds up the writes that `read_only` does not stop, from a demotion until the server follows or serves.
     held: Mutex<Option<Session>>,
-    heard: StdMutex<Heard>,
+    heard: StdMutex<ReceiverActivity>,
     /// Whether what the relay logs held when the server started is applied. A new agent does not know: then no position tells it.
     replayed: AtomicBool,
     /// Whether the tables are open that its start has emptied.
     opened: AtomicBool,
     /// Whether its system tables were looked at since its start.
     upgraded: AtomicBool,
-    logs: log_retention::Found,
-    places: connection_reserve::Places,
-    brake: commit_throttle::Brake,
+    logs: log_retention::ConfiguredExpiry,
+    places: connection_reserve::ConnectionReserve,
+    brake: commit_throttle::CommitThrottle,
     events: events::Events,
     parts: crate::mysql_family::partial_restore::Restorer,
-    reviewed: StdMutex<review::Known>,
+    reviewed: StdMutex<review::ReviewState>,
 }
 
 // === impl Mariadb ===
@@ -93,7 +93,7 @@ impl Mariadb {
             return Err(EngineError::new("read the configuration", Fault::Refused, detail));
         }
         let target = |port| Target::new("127.0.0.1", port, accounts::ADMIN, &config.admin_password).without_tls();
-        let kept = || Kept::new(target(config.admin_port).silent());
+        let kept = || PersistentConnection::new(target(config.admin_port).silent());
         let logged_write = Arc::default();
         Ok(Self {
             control: Arc::new(kept()),
@@ -109,9 +109,9 @@ impl Mariadb {
             replayed: AtomicBool::new(false),
             opened: AtomicBool::new(false),
             upgraded: AtomicBool::new(false),
-            logs: log_retention::Found::default(),
-            places: connection_reserve::Places::of(EngineKind::Mariadb),
-            brake: commit_throttle::Brake::of(EngineKind::Mariadb, &config),
+            logs: log_retention::ConfiguredExpiry::default(),
+            places: connection_reserve::ConnectionReserve::of(EngineKind::Mariadb),
+            brake: commit_throttle::CommitThrottle::of(EngineKind::Mariadb, &config),
             parts: crate::mysql_family::partial_restore::Restorer::new(EngineKind::Mariadb, &config),
             reviewed: StdMutex::default(),
             config,

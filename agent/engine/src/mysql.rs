@@ -13,29 +13,29 @@
 
 mod accounts;
 mod adopt;
+mod binlog_position;
 mod by_position;
 mod certificate;
+mod commit_lock;
 mod copy_watch;
 mod donor_relay;
 mod dump;
 mod dump_job;
 mod external;
 mod gate;
-mod greeting;
 mod hand_on;
 mod hash;
-mod log_place;
+mod init_connect;
 mod logins;
 mod passwords;
 mod primary;
+mod read_only_bypass;
 mod reclone;
 mod replica;
 mod settings;
 mod state;
-mod stillness;
 mod sync_set;
 mod temporary;
-mod unbound;
 mod user_accounts;
 mod xa;
 
@@ -54,7 +54,7 @@ use crate::config::{Config, Secret, foreign_files};
 use crate::error::{EngineError, Fault};
 use crate::examine::Heritage;
 use crate::host::Host;
-use crate::mysql_family::session::{Call, Kept, Lease, Target};
+use crate::mysql_family::session::{Call, Lease, PersistentConnection, Target};
 use crate::mysql_family::{
     blockers, clients, commit_throttle, connection_reserve, events, external_files, lock, log_retention, tls,
 };
@@ -73,12 +73,12 @@ const AGENT: &str = "regent";
 /// The local MySQL server.
 pub struct Mysql {
     pub(crate) config: Config,
-    control: Kept,
-    status: Kept,
-    unlogged: Kept,
+    control: PersistentConnection,
+    status: PersistentConnection,
+    unlogged: PersistentConnection,
     /// The write probe: a change of accounts may wait for a backup's lock.
-    probe: Kept,
-    marker: Kept,
+    probe: PersistentConnection,
+    marker: PersistentConnection,
     client_port: Target,
     /// Set where the server takes nobody there without TLS.
     needs_tls: AtomicBool,
@@ -90,9 +90,9 @@ pub struct Mysql {
     members: Mutex<BTreeSet<MemberId>>,
     /// As it was told last.
     acknowledge: Mutex<Acknowledge>,
-    logs: log_retention::Found,
-    places: connection_reserve::Places,
-    brake: commit_throttle::Brake,
+    logs: log_retention::ConfiguredExpiry,
+    places: connection_reserve::ConnectionReserve,
+    brake: commit_throttle::CommitThrottle,
     events: events::Events,
     parts: crate::mysql_family::partial_restore::Restorer,
 }
@@ -110,11 +110,11 @@ impl Mysql {
         let admin_port = Target::new("127.0.0.1", config.admin_port, AGENT, &config.admin_password);
         let unlogged = admin_port.clone().silent();
         Ok(Self {
-            control: Kept::new(admin_port.clone()),
-            status: Kept::new(admin_port.clone()),
-            unlogged: Kept::new(unlogged.clone()),
-            probe: Kept::new(unlogged),
-            marker: Kept::new(admin_port.clone()),
+            control: PersistentConnection::new(admin_port.clone()),
+            status: PersistentConnection::new(admin_port.clone()),
+            unlogged: PersistentConnection::new(unlogged.clone()),
+            probe: PersistentConnection::new(unlogged),
+            marker: PersistentConnection::new(admin_port.clone()),
             needs_tls: false.into(),
             client_port: Target::new("127.0.0.1", config.port, AGENT, &config.admin_password),
             // `super_read_only` binds the agent too: no write comes after a demotion.
@@ -124,9 +124,9 @@ impl Mysql {
             channel_left: AtomicBool::new(false),
             members: Mutex::default(),
             acknowledge: Mutex::default(),
-            logs: log_retention::Found::default(),
-            places: connection_reserve::Places::of(EngineKind::Mysql),
-            brake: commit_throttle::Brake::of(EngineKind::Mysql, &config),
+            logs: log_retention::ConfiguredExpiry::default(),
+            places: connection_reserve::ConnectionReserve::of(EngineKind::Mysql),
+            brake: commit_throttle::CommitThrottle::of(EngineKind::Mysql, &config),
             parts: crate::mysql_family::partial_restore::Restorer::new(EngineKind::Mysql, &config),
             config,
         })

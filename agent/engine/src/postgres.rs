@@ -78,7 +78,7 @@ pub use logical::{Compared, Logical, Survey};
 use regent_core::position::WalPosition;
 use regent_core::{EngineKind, MemberId, Position};
 use regent_supervisor::protocol::{Job, Start, StopMode};
-use session::{Call, Kept, Lease, Target};
+use session::{Call, Lease, PersistentConnection, Target};
 use tokio::time::Instant;
 
 use crate::config::{Config, Secret};
@@ -93,14 +93,14 @@ use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, W
 pub struct Postgres {
     pub(crate) config: Config,
     /// For orders.
-    pub(crate) control: Kept,
+    pub(crate) control: PersistentConnection,
     /// For looks and probes: never behind an order.
-    status: Kept,
+    status: PersistentConnection,
     /// For commits that wait for replicas.
-    marker: Kept,
+    marker: PersistentConnection,
     shared: Arc<Mutex<Memory>>,
     /// Held by whoever changes who may connect.
-    door: tokio::sync::Mutex<clients::Door>,
+    door: tokio::sync::Mutex<clients::ClientRulesState>,
 }
 
 /// What is known of this run of the server; nothing that a decision rests on is lost with it.
@@ -164,8 +164,9 @@ impl Postgres {
         let target = Target::new("127.0.0.1", config.port, "regent", &config.admin_password)
             .with_socket(config.run_dir.clone())
             .for_superuser();
-        let marker = Kept::new(target.clone().with("synchronous_commit", "on").with("statement_timeout", "0"));
-        let (control, status) = (Kept::new(target.clone()), Kept::new(target.with("statement_timeout", "5000")));
+        let marker = PersistentConnection::new(target.clone().with("synchronous_commit", "on").with("statement_timeout", "0"));
+        let (control, status) =
+            (PersistentConnection::new(target.clone()), PersistentConnection::new(target.with("statement_timeout", "5000")));
         Ok(Self { config, control, status, marker, shared: Arc::default(), door: tokio::sync::Mutex::default() })
     }
 

@@ -14,9 +14,9 @@ mod bridge;
 mod carrier;
 mod database_ca;
 mod greeting;
+mod scram_guard;
 mod shown;
 mod verifier;
-mod wary;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 pub use authority::Authority;
-pub(crate) use bridge::Way;
+pub(crate) use bridge::Tunnel;
 use carrier::{Carrier, Destination};
 pub use database_ca::DatabaseCa;
 pub(crate) use greeting::POSTGRES_REQUEST;
@@ -37,7 +37,7 @@ use rustls::pki_types::pem::PemObject as _;
 pub use shown::Shown;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
-use verifier::Believes;
+use verifier::TrustPolicy;
 
 use crate::config::{Config, Secret};
 use crate::error::{EngineError, Fault};
@@ -270,19 +270,19 @@ impl ReplicationTls {
     }
 
     /// The way of the agent's own sessions to that server; `None` where it cannot be verified.
-    pub(crate) fn way(&self, kind: EngineKind, member: MemberId, host: &str, port: u16) -> Option<Way> {
-        Some(Way::new(kind, (host, port), self.believes(member)?, self.certificate()?))
+    pub(crate) fn way(&self, kind: EngineKind, member: MemberId, host: &str, port: u16) -> Option<Tunnel> {
+        Some(Tunnel::new(kind, (host, port), self.believes(member)?, self.certificate()?))
     }
 
-    fn believes(&self, member: MemberId) -> Option<Believes> {
+    fn believes(&self, member: MemberId) -> Option<TrustPolicy> {
         let inner = self.inner();
         let site = inner.site.as_ref().filter(|_| member.is_outside());
         let tls = site.or_else(|| inner.peers.get(&member)?.as_ref())?;
         if tls.anchors.is_empty() {
-            return CertificateDer::from_pem_slice(tls.pin.as_bytes()).ok().map(Believes::One);
+            return CertificateDer::from_pem_slice(tls.pin.as_bytes()).ok().map(TrustPolicy::One);
         }
         let anchors: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(tls.anchors.as_bytes()).collect();
-        anchors.ok().map(Believes::Anchors)
+        anchors.ok().map(TrustPolicy::Anchors)
     }
 
     pub(crate) fn demands(&self) -> Option<bool> {

@@ -17,9 +17,9 @@ use ring::digest::{SHA256, digest};
 
 /// A password. Never printed, never in an argument.
 #[derive(Clone)]
-pub struct Secret(Arc<Known>);
+pub struct Secret(Arc<SecretState>);
 
-struct Known {
+struct SecretState {
     first: Link,
     /// The number of the one that a server took last.
     used: AtomicUsize,
@@ -64,7 +64,7 @@ impl Secret {
 
     fn with(text: String, file: Option<PathBuf>) -> Self {
         let first = Link { text, next: OnceLock::new() };
-        Self(Arc::new(Known { first, used: AtomicUsize::new(0), given: AtomicUsize::new(0), file }))
+        Self(Arc::new(SecretState { first, used: AtomicUsize::new(0), given: AtomicUsize::new(0), file }))
     }
 
     /// The password itself, as a server took it last; for the wire only.

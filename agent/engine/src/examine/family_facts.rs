@@ -18,7 +18,7 @@ const MANY: usize = 1000;
 
 /// A setting that somebody has given the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Given {
+pub(super) struct ExplicitSetting {
     pub(super) name: String,
     pub(super) value: String,
     /// While the server ran: it is written nowhere.
@@ -46,7 +46,7 @@ pub(super) struct Login {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Facts {
     pub(super) variables: BTreeMap<String, String>,
-    pub(super) given: Vec<Given>,
+    pub(super) given: Vec<ExplicitSetting>,
     /// Variables that a session can set for itself (MySQL).
     pub(super) of_sessions: BTreeSet<String>,
     pub(super) plugins: Vec<Plugin>,
@@ -125,7 +125,7 @@ impl Facts {
         let mut session = target.connect(&call).await.map_err(|failed| closed(failed.error, &access.user))?;
         let mut bare = target.bare().connect(&call).await?;
         let facts = Self::ask(kind, &mut session, &mut bare, call).await?;
-        let prepared = Asker { session: &mut session, call }.rows("XA RECOVER").await?.len() as u64;
+        let prepared = FactReader { session: &mut session, call }.rows("XA RECOVER").await?.len() as u64;
         Ok(Self { prepared, ..facts })
     }
 
@@ -136,7 +136,7 @@ impl Facts {
         bare: &mut Session,
         call: Call,
     ) -> Result<Self, EngineError> {
-        let mut asker = Asker { session, call };
+        let mut asker = FactReader { session, call };
         let is_mysql = kind == EngineKind::Mysql;
         let pick = |mysql, mariadb| if is_mysql { mysql } else { mariadb };
         let variables = asker.rows("SHOW GLOBAL VARIABLES").await?;
@@ -191,7 +191,7 @@ impl Facts {
                 .iter()
                 .map(|row| (row.text("Variable_name").to_lowercase(), row.text("Value").to_owned()))
                 .collect(),
-            given: given.iter().map(Given::read).collect(),
+            given: given.iter().map(ExplicitSetting::read).collect(),
             of_sessions,
             plugins: plugins.iter().map(|row| Plugin::read(row, &installed)).collect(),
             logins: logins.iter().map(Login::read).collect(),
@@ -222,14 +222,14 @@ impl Facts {
     }
 }
 
-struct Asker<'a> {
+struct FactReader<'a> {
     session: &'a mut Session,
     call: Call,
 }
 
-// === impl Asker ===
+// === impl FactReader ===
 
-impl Asker<'_> {
+impl FactReader<'_> {
     async fn rows(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
         self.session.rows(&self.call, sql).await.map_err(|failed| match failed.fault() {
             Fault::Denied => lacks_rights(failed.error),
@@ -265,9 +265,9 @@ impl Asker<'_> {
     }
 }
 
-// === impl Given, Plugin, Login ===
+// === impl ExplicitSetting, Plugin, Login ===
 
-impl Given {
+impl ExplicitSetting {
     fn read(row: &Row) -> Self {
         let at_run_time = matches!(row.text("source"), "DYNAMIC" | "SQL");
         Self { name: row.text("name").to_lowercase(), value: row.text("value").to_owned(), at_run_time }

@@ -13,7 +13,7 @@ use super::{Examined, Finding, Heritage, family};
 use crate::config::Config;
 use crate::error::EngineError;
 use crate::external::Place;
-use crate::mysql_family::privileges::Rights;
+use crate::mysql_family::privileges::LoginPrivileges;
 use crate::mysql_family::session::{Call, Target};
 
 /// What describes the files: a copy cannot be opened with another value, and with another default nobody may say nothing.
@@ -46,7 +46,7 @@ pub(crate) async fn examine(
     let call = Call::new("query the source server", Duration::from_secs(300));
     let mut session = target.connect(&call).await?;
     // At another site it is the account of people's that Regent has made: its agents do what that may not.
-    let rights = Some(Rights::ask(&mut session, &call).await?).filter(|rights| rights.is_limited() && !place.is_site);
+    let rights = Some(LoginPrivileges::ask(&mut session, &call).await?).filter(|rights| rights.is_limited() && !place.is_site);
     let remedy = "GRANT them to it ON *.*, by the provider's first account";
     let lacks = rights.as_ref().map(|rights| rights.lacks(kind)).unwrap_or_default();
     if let Some(lacks) =
@@ -234,7 +234,7 @@ fn of_mariadb(facts: &Facts, members: &[MemberId]) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::family_facts::{Given, Login};
+    use super::super::family_facts::{ExplicitSetting, Login};
     use super::*;
     use crate::config::tests::config;
 
@@ -304,7 +304,7 @@ mod tests {
     fn what_keeps_members_from_a_mariadb_server_is_refused_with_a_remedy() {
         let good = [("version", "11.8.3-MariaDB"), ("gtid_binlog_state", "0-1-7,0-42-9"), ("innodb_undo_directory", "/fast")];
         let said = |changed: &[(&str, &str)], at_run_time: bool| {
-            let given = Given { name: "server_id".to_owned(), value: "42".to_owned(), at_run_time };
+            let given = ExplicitSetting { name: "server_id".to_owned(), value: "42".to_owned(), at_run_time };
             let facts = Facts { given: vec![given], ..facts(&[&good[..], changed].concat()) };
             judge(MARIADB, &facts, &config(&[]), &[MemberId(1)], false)
         };

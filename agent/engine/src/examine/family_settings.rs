@@ -7,7 +7,7 @@ use regent_core::{EngineKind, server_settings};
 
 use super::family_facts::{Facts, Login};
 use super::is_taken;
-use super::touched::{self, Touched};
+use super::touched::{self, RuntimeChange};
 
 /// What becomes of each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -92,9 +92,9 @@ impl Settings {
                 let of_sessions = facts.of_sessions.contains(&name) || facts.variable("performance_schema") == "OFF";
                 match touched::judge(kind, &name, &value, of_sessions) {
                     _ if lasts => {}
-                    Touched::Usual => {}
-                    Touched::Comes(option) => drop(all.come.insert(option, value)),
-                    Touched::Fleeting => all.fleeting.push(format!("{name}={value}")),
+                    RuntimeChange::Usual => {}
+                    RuntimeChange::Comes(option) => drop(all.come.insert(option, value)),
+                    RuntimeChange::Fleeting => all.fleeting.push(format!("{name}={value}")),
                 }
             } else {
                 all.come.insert(name, value);
@@ -160,11 +160,11 @@ fn loaded_by_settings(kind: EngineKind, facts: &Facts) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::family_facts::{Given, Plugin};
+    use super::super::family_facts::{ExplicitSetting, Plugin};
     use super::*;
 
-    fn given(name: &str, value: &str) -> Given {
-        Given { name: name.to_owned(), value: value.to_owned(), at_run_time: false }
+    fn given(name: &str, value: &str) -> ExplicitSetting {
+        ExplicitSetting { name: name.to_owned(), value: value.to_owned(), at_run_time: false }
     }
 
     fn facts(list: &[(&str, &str)]) -> Facts {
@@ -208,7 +208,8 @@ mod tests {
 
     #[test]
     fn what_was_changed_while_the_server_ran_is_named_and_not_made_lasting() {
-        let old = Facts { given: vec![Given { at_run_time: true, ..given("long_query_time", "2") }], ..Facts::default() };
+        let old =
+            Facts { given: vec![ExplicitSetting { at_run_time: true, ..given("long_query_time", "2") }], ..Facts::default() };
         let all = Settings::of(EngineKind::Mysql, &old);
         assert_eq!((all.fleeting, all.come.len()), (vec!["long_query_time=2".to_owned()], 0));
     }
@@ -216,7 +217,7 @@ mod tests {
     #[test]
     fn what_a_session_of_mysql_has_set_for_itself_keeps_the_servers_value() {
         let touched = [("wait_timeout", "7777"), ("autocommit", "ON"), ("sort_buffer_size", "1048576"), ("sql_mode", "ANSI")];
-        let given = touched.iter().map(|(name, value)| Given { at_run_time: true, ..given(name, value) }).collect();
+        let given = touched.iter().map(|(name, value)| ExplicitSetting { at_run_time: true, ..given(name, value) }).collect();
         let of_sessions = touched.iter().map(|(name, _)| (*name).to_owned()).collect();
         let all = Settings::of(EngineKind::Mysql, &Facts { given, of_sessions, ..facts(&[("sql_mode", "ANSI")]) });
         assert_eq!(all.come.keys().collect::<Vec<_>>(), ["loose_sort_buffer_size", "sql_mode", "wait_timeout"]);
@@ -225,7 +226,7 @@ mod tests {
 
     #[test]
     fn what_was_persisted_since_the_start_comes_along() {
-        let persisted = [Given { at_run_time: true, ..given("long_query_time", "2") }, given("long_query_time", "2")];
+        let persisted = [ExplicitSetting { at_run_time: true, ..given("long_query_time", "2") }, given("long_query_time", "2")];
         let all = Settings::of(EngineKind::Mysql, &Facts { given: persisted.to_vec(), ..Facts::default() });
         assert_eq!((all.fleeting.len(), all.come.get("long_query_time").map(String::as_str)), (0, Some("2")));
     }

@@ -36,7 +36,7 @@ const NO_OPTIONS: [&str; 11] = [
 
 /// What becomes of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Touched {
+pub(super) enum RuntimeChange {
     /// Nobody need say it.
     Usual,
     /// A file may have given it: it comes along, as this option.
@@ -46,14 +46,14 @@ pub(super) enum Touched {
 }
 
 /// `value` is the server's own; `of_sessions`: a session can set it for itself.
-pub(super) fn judge(kind: EngineKind, name: &str, value: &str, of_sessions: bool) -> Touched {
+pub(super) fn judge(kind: EngineKind, name: &str, value: &str, of_sessions: bool) -> RuntimeChange {
     match USUAL.iter().find(|(known, _)| *known == name) {
-        _ if kind != EngineKind::Mysql => Touched::Fleeting,
-        Some((_, usual)) if *usual == value => Touched::Usual,
-        Some(_) => Touched::Comes(name.to_owned()),
-        None if NO_OPTIONS.contains(&name) => Touched::Usual,
+        _ if kind != EngineKind::Mysql => RuntimeChange::Fleeting,
+        Some((_, usual)) if *usual == value => RuntimeChange::Usual,
+        Some(_) => RuntimeChange::Comes(name.to_owned()),
+        None if NO_OPTIONS.contains(&name) => RuntimeChange::Usual,
         // It may be no option either, and must not keep a server from starting.
-        None if of_sessions => Touched::Comes(format!("loose_{name}")),
-        None => Touched::Fleeting,
+        None if of_sessions => RuntimeChange::Comes(format!("loose_{name}")),
+        None => RuntimeChange::Fleeting,
     }
 }

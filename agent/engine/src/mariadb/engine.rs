@@ -10,7 +10,7 @@ use regent_core::{EngineKind, MemberId, Position};
 use regent_supervisor::protocol::{Job, Start, StopMode};
 
 use super::state::Snapshot;
-use super::{Mariadb, accounts, copy, emptied, external, launch, receive, replaced, sync, upgrade, write};
+use super::{Mariadb, accounts, copy, external, launch, memory_tables, receive, replaced, sync, upgrade, write};
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
 use crate::examine::Heritage;
@@ -171,7 +171,7 @@ impl Replication for Mariadb {
         self.release(&mut sql, &call, false).await?;
         self.replay(&mut sql, &call).await?;
         if !self.opened.swap(true, Ordering::Relaxed) {
-            emptied::open(&mut sql, &call).await;
+            memory_tables::open(&mut sql, &call).await;
         }
         receive::follow(&mut sql, &call, &self.config, upstream).await
     }

@@ -14,14 +14,14 @@ use async_trait::async_trait;
 use regent_core::{EngineKind, MemberId, Position};
 
 use super::state::parse;
-use super::{accounts, dump, unbound, write};
+use super::{accounts, dump, read_only_bypass, write};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::examine::{Examined, family_outside};
 use crate::external::{ExternalServer, Look, Permit, Place};
 use crate::host::Host;
-use crate::mysql_family::privileges::Rights;
-use crate::mysql_family::session::{Call, Kept, Row, Session, SqlError, Target, literal};
+use crate::mysql_family::privileges::LoginPrivileges;
+use crate::mysql_family::session::{Call, PersistentConnection, Row, Session, SqlError, Target, literal};
 use crate::mysql_family::setup::SILENT;
 
 /// Accounts: somebody may hold a lock for a while.
@@ -63,7 +63,7 @@ pub(super) struct Server {
     config: Config,
     place: Place,
     target: Target,
-    looks: Kept,
+    looks: PersistentConnection,
 }
 
 /// By which the accounts there are known for this cluster's.
@@ -86,7 +86,7 @@ impl Server {
     pub(super) fn new(config: &Config, place: &Place) -> Self {
         let way = config.wire.way(EngineKind::Mariadb, MemberId::OUTSIDE, &place.host, place.port);
         let target = Target::new(&place.host, place.port, &place.login, &place.password).by(way).only_verified(place.is_site);
-        Self { config: config.clone(), place: place.clone(), looks: Kept::new(target.clone()), target }
+        Self { config: config.clone(), place: place.clone(), looks: PersistentConnection::new(target.clone()), target }
     }
 
     fn named(&self, failed: SqlError) -> EngineError {
@@ -101,7 +101,7 @@ impl Server {
     /// What it changes on one server is no history, if the login may say so: whether it is. Accounts at another site go to all servers there.
     async fn connect_to_change(&self, call: &Call) -> Result<(Session, bool), EngineError> {
         let mut session = self.connect(call).await?;
-        let is_logged = self.place.is_site || Rights::ask(&mut session, call).await?.is_limited();
+        let is_logged = self.place.is_site || LoginPrivileges::ask(&mut session, call).await?.is_limited();
         if !is_logged {
             session.run(call, SILENT).await?;
         }
@@ -205,7 +205,7 @@ impl ExternalServer for Server {
         let trouble = "it is not writable (read_only): set `move_in.from` to the writable server";
         let to_do = match by_hand {
             true if !shut || row.flag("events") => TO_DO.to_owned(),
-            true => unbound::told(&mut session, &call, &self.place.login, &row).await?.unwrap_or_default(),
+            true => read_only_bypass::told(&mut session, &call, &self.place.login, &row).await?.unwrap_or_default(),
             false => String::new(),
         };
         Ok(Look {
@@ -232,7 +232,8 @@ impl ExternalServer for Server {
         let call = Call::new("block writes on the source server", deadline);
         let (mut session, is_logged) = self.change(&call, permit).await?;
         // At another site all is logged, whatever the login may do.
-        let is_limited = if self.place.is_site { Rights::ask(&mut session, &call).await?.is_limited() } else { is_logged };
+        let is_limited =
+            if self.place.is_site { LoginPrivileges::ask(&mut session, &call).await?.is_limited() } else { is_logged };
         if is_limited {
             // Before anything is made there: it would be history.
             return Err(call.error(Fault::Refused, "the login has no SUPER, and cannot block writes: stop the server"));
@@ -245,7 +246,7 @@ impl ExternalServer for Server {
         let call = Call::new("verify that writes have stopped on the source server", deadline);
         let mut session = self.connect(&call).await?;
         let mut others = format!("{OTHERS} AND user <> {}", literal(&self.place.login));
-        if Rights::ask(&mut session, &call).await?.is_limited() {
+        if LoginPrivileges::ask(&mut session, &call).await?.is_limited() {
             // The provider's own, which nobody can end.
             others += " AND host NOT REGEXP '^(localhost|127[.]0[.]0[.]1|::1)(:|$)'";
         }
@@ -257,7 +258,7 @@ impl ExternalServer for Server {
                 return Err(call.error(Fault::Refused, TO_DO));
             }
             // Before their sessions are counted: an application may connect for each write.
-            if let Some(who) = unbound::told(&mut session, &call, &self.place.login, &last).await? {
+            if let Some(who) = read_only_bypass::told(&mut session, &call, &self.place.login, &last).await? {
                 return Err(call.error(Fault::Refused, who));
             }
             let there = session.rows(&call, &others).await?.len();

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use regent_supervisor::relay::RELAY_LOG;
 
-use super::emptied;
 use super::launch::PARALLEL;
+use super::memory_tables;
 use super::state::{Applied, Snapshot, numbers, reached};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{Call, Row, Session, literal};
@@ -67,7 +67,7 @@ pub(super) async fn replay(sql: &mut Session, call: &Call) -> Result<(), EngineE
     if goal.is_empty() {
         return Ok(());
     }
-    emptied::open(sql, call).await;
+    memory_tables::open(sql, call).await;
     tracing::info!(from = now.slave_pos, to = goal, file, "applying the relay logs from before the restart");
     // One applier thread, and a name for the source's binlog: a parallel applier that starts in the middle of a relay log
     // compares that name, and ends the server with signal 11 when it is empty (11.8.6).

@@ -23,7 +23,7 @@ const OFTEN: Duration = Duration::from_secs(60);
 
 /// What the looks before this one have found.
 #[derive(Default)]
-pub(super) struct Known {
+pub(super) struct ReviewState {
     /// Why the system tables are not of the server's version.
     pub(super) outdated: Option<EngineError>,
     tables: Vec<String>,
@@ -79,7 +79,7 @@ impl Mariadb {
         Ok(known.tables.clone())
     }
 
-    pub(super) fn known(&self) -> MutexGuard<'_, Known> {
+    pub(super) fn known(&self) -> MutexGuard<'_, ReviewState> {
         self.reviewed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! Replication by file and position from a source server without GTIDs ([`super::log_place`]).
+//! Replication by file and position from a source server without GTIDs ([`super::binlog_position`]).
 //!
 //! ```text
 //!   the dump's position ─► receive from there ─► … ─► a cutover ─► the position becomes a part of its GTIDs, for good ─► as any member
@@ -13,7 +13,7 @@ use regent_core::Position;
 use regent_core::position::GtidSet;
 
 use super::Mysql;
-use super::log_place::{self, LogPlace};
+use super::binlog_position::{self, BinlogPosition};
 use super::primary::end_torn_group;
 use super::replica::{ATTACH, RESERVE, replica_flag, see_attached};
 use super::state::State;
@@ -39,11 +39,15 @@ const PLACES: &str = "SELECT Master_log_name AS file, Master_log_pos AS offset F
     UNION ALL SELECT Master_log_name, Master_log_pos FROM mysql.slave_worker_info WHERE Channel_name = ''";
 
 /// How far a channel that counts as `name` has applied, and whether more waits.
-pub(super) async fn applied(name: &str, session: &mut Session, call: &Call) -> Result<(Option<LogPlace>, bool), EngineError> {
+pub(super) async fn applied(
+    name: &str,
+    session: &mut Session,
+    call: &Call,
+) -> Result<(Option<BinlogPosition>, bool), EngineError> {
     // In this order: where nothing waits, the place is the last one.
     let rows = session.rows(call, &format!("{BEHIND}; {PLACES}")).await?;
-    let places = rows.iter().filter_map(|row| LogPlace::new(name, row.text("file"), row.number("offset")?));
-    Ok((places.reduce(LogPlace::or_later), rows.iter().any(|row| row.flag("behind"))))
+    let places = rows.iter().filter_map(|row| BinlogPosition::new(name, row.text("file"), row.number("offset")?));
+    Ok((places.reduce(BinlogPosition::or_later), rows.iter().any(|row| row.flag("behind"))))
 }
 
 /// Waits for `reach` as long as there is time, and says so; `false` at once where this server has no such channel.
@@ -71,7 +75,7 @@ pub(super) fn overshoots(state: &State, reach: &Position) -> Option<String> {
 /// Whether a server without such a channel lacks what only a place could ask for. By GTIDs it would be passed over.
 pub(super) fn has_lost_its_place(state: &State, outside: &Upstream) -> bool {
     let Some(Position::Mysql(position)) = &outside.primary_position else { return false };
-    log_place::is_mentioned(&position.minus(&state.held()).to_string())
+    binlog_position::is_mentioned(&position.minus(&state.held()).to_string())
 }
 
 /// Ends the channel: its place counts as executed from here on. Safe to repeat. A member that stopped earlier lacks what no log has,

@@ -14,8 +14,8 @@ use regent_core::{EngineKind, MemberId};
 use regent_supervisor::protocol::{Ask, Done, FileContent, Job};
 use tokio::time::timeout;
 
+use super::binlog_position::BinlogPosition;
 use super::dump_job::LEFT_OUT;
-use super::log_place::LogPlace;
 use super::reclone::{COPY, REMOVE, SMALL, beside, copier_ended};
 use super::{Mysql, accounts, gate};
 use crate::error::{EngineError, Fault};
@@ -29,7 +29,7 @@ use crate::mysql_family::{dump, external_files};
 const KIND: EngineKind = EngineKind::Mysql;
 
 /// What a copy is to become.
-pub(super) struct Wanted<'a> {
+pub(super) struct DumpTarget<'a> {
     /// Who get accounts in it.
     pub(super) members: &'a [MemberId],
     /// It will receive by file and position.
@@ -44,7 +44,7 @@ impl Mysql {
         &self,
         host: &dyn Host,
         (place, source): (&Place, &Target),
-        wanted: &Wanted<'_>,
+        wanted: &DumpTarget<'_>,
     ) -> Result<(), EngineError> {
         let call = Call::new(DOING, ASKS);
         let mut session = source.connect(&call).await?;
@@ -82,8 +82,8 @@ impl Mysql {
         &self,
         host: &dyn Host,
         new: &Path,
-        wanted: &Wanted<'_>,
-        place: Option<LogPlace>,
+        wanted: &DumpTarget<'_>,
+        place: Option<BinlogPosition>,
     ) -> Result<(), EngineError> {
         host.progress(0.99, "upgrading the system tables to this major version");
         let own = FileContent {

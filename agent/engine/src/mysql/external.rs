@@ -9,17 +9,17 @@ use std::time::Duration;
 use async_trait::async_trait;
 use regent_core::{EngineKind, MemberId, Position};
 
-use super::log_place::LogPlace;
+use super::binlog_position::BinlogPosition;
 use super::state::gtids;
-use super::{Mysql, accounts, dump, unbound};
+use super::{Mysql, accounts, dump, read_only_bypass};
 use crate::config::{Config, replication_account};
 use crate::error::{EngineError, Fault};
 use crate::examine::{Examined, family_outside};
 use crate::external::{ExternalServer, Look, Permit, Place};
 use crate::host::Host;
 use crate::mysql_family::dump::DOING;
-use crate::mysql_family::privileges::Rights;
-use crate::mysql_family::session::{Call, Kept, Row, Session, SqlError, Target, literal};
+use crate::mysql_family::privileges::LoginPrivileges;
+use crate::mysql_family::session::{Call, PersistentConnection, Row, Session, SqlError, Target, literal};
 use crate::mysql_family::setup::SILENT;
 
 /// Accounts and plugins: somebody may hold a lock for a while.
@@ -60,7 +60,7 @@ pub(super) struct Server {
     config: Config,
     place: Place,
     target: Target,
-    looks: Kept,
+    looks: PersistentConnection,
 }
 
 // === impl Server ===
@@ -69,7 +69,7 @@ impl Server {
     pub(super) fn new(config: &Config, place: &Place) -> Self {
         let way = config.wire.way(EngineKind::Mysql, MemberId::OUTSIDE, &place.host, place.port);
         let target = Target::new(&place.host, place.port, &place.login, &place.password).by(way).only_verified(place.is_site);
-        Self { config: config.clone(), place: place.clone(), looks: Kept::new(target.clone()), target }
+        Self { config: config.clone(), place: place.clone(), looks: PersistentConnection::new(target.clone()), target }
     }
 
     fn named(&self, failed: SqlError) -> EngineError {
@@ -95,7 +95,7 @@ impl Server {
     async fn position(&self, now: &Row, session: &mut Session, call: &Call) -> Result<Position, EngineError> {
         let executed = gtids(now.text("executed"), call)?;
         Ok(Position::Mysql(match self.is_by_position(now) {
-            true => executed.union(&LogPlace::end_of_log(session, call).await?.gtids()),
+            true => executed.union(&BinlogPosition::end_of_log(session, call).await?.gtids()),
             false => executed,
         }))
     }
@@ -105,11 +105,11 @@ impl Server {
         if now.flag("fenced") {
             return Ok(None);
         }
-        if !Rights::ask(session, call).await?.is_limited() {
+        if !LoginPrivileges::ask(session, call).await?.is_limited() {
             return Ok(Some(TO_DO.to_owned()));
         }
         // Before it is closed, for then no right can be taken away any more.
-        let unbound = unbound::told(session, call).await?;
+        let unbound = read_only_bypass::told(session, call).await?;
         Ok(unbound.or_else(|| (!now.flag("shut")).then(|| TO_DO_MANAGED.to_owned())))
     }
 
@@ -199,7 +199,7 @@ impl ExternalServer for Server {
         }
         let mut session = self.ask(&call).await?;
         let by_position = self.is_by_position(&session.row(&call, LOOK).await?.unwrap_or_default());
-        if Rights::ask(&mut session, &call).await?.is_limited() {
+        if LoginPrivileges::ask(&mut session, &call).await?.is_limited() {
             return self.admit_openly(members, remark(by_position), &mut session, &call).await;
         }
         let mut session = self.connect(&call).await?;
@@ -254,7 +254,7 @@ impl ExternalServer for Server {
             let refusals: Vec<String> = heritage.of_a_dump.iter().map(ToString::to_string).collect();
             return Err(call.error(Fault::Refused, refusals.join(". ")));
         }
-        let wanted = dump::Wanted { members, by_position, upgraded: versions.is_none_or(|(own, old)| own != old) };
+        let wanted = dump::DumpTarget { members, by_position, upgraded: versions.is_none_or(|(own, old)| own != old) };
         own.take_dump(host, (&self.place, &self.target), &wanted).await.map(|()| true)
     }
 

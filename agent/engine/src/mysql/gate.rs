@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::log_place::LogPlace;
-use super::stillness::{self, UNLOCK};
+use super::binlog_position::BinlogPosition;
+use super::commit_lock::{self, UNLOCK};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::mysql_family::copy::Source;
@@ -30,10 +30,10 @@ const LATER: Duration = Duration::from_secs(30);
 const SNAPSHOT: Duration = Duration::from_secs(2);
 
 /// The executed GTIDs, and the place in the log for a source that is followed by position.
-type Reached = (String, Option<LogPlace>);
+type SnapshotPosition = (String, Option<BinlogPosition>);
 
 /// Takes the source's snapshot, and returns its position.
-pub(super) async fn snapshot(host: &dyn Host, source: &mut Source, by_position: bool) -> Result<Reached, EngineError> {
+pub(super) async fn snapshot(host: &dyn Host, source: &mut Source, by_position: bool) -> Result<SnapshotPosition, EngineError> {
     stop_commits(&mut source.catalog, host).await?;
     let call = Call::new(DOING, SNAPSHOT);
     let before = position(&mut source.catalog, &call, by_position).await?;
@@ -47,9 +47,9 @@ pub(super) async fn snapshot(host: &dyn Host, source: &mut Source, by_position: 
     Ok(after)
 }
 
-async fn position(session: &mut Session, call: &Call, by_position: bool) -> Result<Reached, EngineError> {
+async fn position(session: &mut Session, call: &Call, by_position: bool) -> Result<SnapshotPosition, EngineError> {
     let executed = session.row(call, "SELECT @@GLOBAL.gtid_executed AS executed").await?.unwrap_or_default();
-    let place = if by_position { Some(LogPlace::end_of_log(session, call).await?) } else { None };
+    let place = if by_position { Some(BinlogPosition::end_of_log(session, call).await?) } else { None };
     Ok((executed.text("executed").to_owned(), place))
 }
 
@@ -57,9 +57,9 @@ async fn stop_commits(session: &mut Session, host: &dyn Host) -> Result<(), Engi
     let until = Instant::now() + QUIET;
     loop {
         let call = Call::new(DOING, ASKS);
-        let (who, pause) = match stillness::busy(session, &call).await? {
+        let (who, pause) = match commit_lock::busy(session, &call).await? {
             Some(who) => (who, AGAIN),
-            None => match stillness::lock(session, &call).await? {
+            None => match commit_lock::lock(session, &call).await? {
                 Some(why) => (why.to_owned(), LATER),
                 None => return Ok(()),
             },

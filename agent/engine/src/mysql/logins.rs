@@ -19,11 +19,11 @@ const LIMIT: Duration = Duration::from_secs(5);
 /// The accounts that the agent knows the passwords of.
 pub(super) struct Logins {
     port: u16,
-    known: Arc<Mutex<Vec<Known>>>,
+    known: Arc<Mutex<Vec<LoginState>>>,
 }
 
 #[derive(Clone)]
-struct Known {
+struct LoginState {
     user: String,
     /// While it is changed, there are two that are good.
     password: Secret,
@@ -37,7 +37,7 @@ impl Logins {
     pub(super) fn new(config: &Config) -> Self {
         let known = |user: &str, password: &Secret| {
             let (user, password) = (user.to_owned(), password.clone());
-            Known { user, password, refused: BTreeSet::new() }
+            LoginState { user, password, refused: BTreeSet::new() }
         };
         let application = config.application.as_ref().map(|application| known(&application.user, &application.password));
         // Known from elsewhere only, it cannot log in from here.
@@ -62,7 +62,7 @@ impl Logins {
         let (port, known) = (self.port, Arc::clone(&self.known));
         tokio::spawn(async move {
             let all = known.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            for Known { user, password, refused } in all {
+            for LoginState { user, password, refused } in all {
                 let passwords = spawn_blocking(move || password.known()).await.unwrap_or_default();
                 for text in passwords.into_iter().filter(|text| !refused.contains(text)) {
                     let target = Target::new("127.0.0.1", port, &user, &Secret::new(text.clone()));

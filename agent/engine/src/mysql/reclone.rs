@@ -113,7 +113,7 @@ impl Mysql {
 
     /// See [`crate::traits::Reclone::reclone`].
     pub(super) async fn take_copy(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        let Found { empty, complete, free } = inspect(host).await?;
+        let DirectoryState { empty, complete, free } = inspect(host).await?;
         if complete {
             return Ok(());
         }
@@ -305,7 +305,7 @@ pub(super) fn beside(data: &Path, suffix: &str) -> PathBuf {
 }
 
 /// What lies there.
-struct Found {
+struct DirectoryState {
     empty: bool,
     /// A complete copy, whose swap was interrupted when the old data were gone.
     complete: bool,
@@ -313,9 +313,11 @@ struct Found {
     free: u64,
 }
 
-async fn inspect(host: &dyn Host) -> Result<Found, EngineError> {
+async fn inspect(host: &dyn Host) -> Result<DirectoryState, EngineError> {
     match host.ask(Ask::Run(Job::Inspect), SMALL).await? {
-        Done::Inspected { empty, free_bytes, has_new, .. } => Ok(Found { empty, complete: has_new && empty, free: free_bytes }),
+        Done::Inspected { empty, free_bytes, has_new, .. } => {
+            Ok(DirectoryState { empty, complete: has_new && empty, free: free_bytes })
+        }
         other => Err(EngineError::new("inspect the data directory", Fault::Tool, format!("unexpected reply {other:?}"))),
     }
 }

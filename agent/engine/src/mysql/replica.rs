@@ -12,7 +12,7 @@ use regent_core::{EngineKind, Position};
 use tokio_util::sync::CancellationToken;
 
 use super::state::{Channel, State, gtids};
-use super::{Mysql, by_position, log_place};
+use super::{Mysql, binlog_position, by_position};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{APPLY, Call, Session, Target, literal, seconds};
@@ -39,7 +39,7 @@ impl Mysql {
     pub(super) async fn stop_receiving(&self, reach: Option<&Position>, call: &Call) -> Result<Held, EngineError> {
         let mut session = self.control(call).await?;
         if let Some(Position::Mysql(reach)) = reach
-            && !(log_place::is_mentioned(&reach.to_string()) && by_position::wait_for(reach, &mut session, call).await?)
+            && !(binlog_position::is_mentioned(&reach.to_string()) && by_position::wait_for(reach, &mut session, call).await?)
         {
             let wait = seconds(call.left().saturating_sub(RESERVE));
             // The result does not matter: the position that is reported tells.

@@ -3,8 +3,8 @@
 use regent_core::Position;
 use regent_core::position::GtidSet;
 
+use super::binlog_position::{self, BinlogPosition};
 use super::by_position;
-use super::log_place::{self, LogPlace};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{Call, PARTED, Row, Session};
 use crate::types::{ReceiverStatus, Status};
@@ -50,7 +50,7 @@ pub(super) struct Channel {
     /// The name under which it numbers transactions that have no GTIDs; empty as a rule.
     counts_as: String,
     /// How far it has applied those; and whether more of them wait.
-    place: Option<LogPlace>,
+    place: Option<BinlogPosition>,
     behind: bool,
     silent_ms: u64,
     receives: bool,
@@ -135,7 +135,7 @@ impl State {
     }
 
     /// How far it has applied the log of a server without GTIDs.
-    pub(super) fn place(&self) -> Option<&LogPlace> {
+    pub(super) fn place(&self) -> Option<&BinlogPosition> {
         self.channel.as_ref()?.place.as_ref()
     }
 
@@ -254,7 +254,7 @@ impl Channel {
     }
 
     fn is_by_position(&self) -> bool {
-        log_place::is_mentioned(&self.counts_as)
+        binlog_position::is_mentioned(&self.counts_as)
     }
 
     /// Whether the error that stopped it means parted histories.

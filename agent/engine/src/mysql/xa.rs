@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use regent_core::EngineKind;
 
-use super::greeting;
+use super::init_connect;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::clients;
@@ -30,7 +30,7 @@ const CLIENTS: &str = "SELECT ID AS id FROM performance_schema.processlist \
 
 /// Lets new sessions in, by the user's own `init_connect`. One that somebody set on the server is left alone.
 pub(super) fn open_door(config: &Config) -> String {
-    let users = literal(greeting::wanted(config));
+    let users = literal(init_connect::wanted(config));
     format!("SET GLOBAL init_connect = IF(@@GLOBAL.init_connect LIKE 'SET @closed =%', {users}, @@GLOBAL.init_connect)")
 }
 

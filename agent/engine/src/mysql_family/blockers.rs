@@ -5,7 +5,7 @@ use std::time::Duration;
 use regent_core::EngineKind;
 
 use super::clients::{IS_CLIENT, process_list};
-use super::session::{Call, Kept, Row, Session, identifier};
+use super::session::{Call, PersistentConnection, Row, Session, identifier};
 use crate::error::EngineError;
 use crate::types::Writer;
 
@@ -25,7 +25,11 @@ const MARIADB_WRITES: &str = "info REGEXP '^(?s)(\\\\s|/\\\\*.*?\\\\*/|(--|#).*?
     (alter|commit|create|delete|drop|insert|load|optimize|rename|repair|replace|truncate|update)\\\\b'";
 
 /// See [`crate::traits::Replication::writers`].
-pub(crate) async fn writers(kind: EngineKind, kept: &Kept, deadline: Duration) -> Result<Vec<Writer>, EngineError> {
+pub(crate) async fn writers(
+    kind: EngineKind,
+    kept: &PersistentConnection,
+    deadline: Duration,
+) -> Result<Vec<Writer>, EngineError> {
     let call = Call::new("list running writes", deadline);
     let mut session = kept.lock(&call).await?;
     if kind == EngineKind::Mysql {
@@ -65,7 +69,11 @@ async fn mariadb_table_locks(session: &mut Session, call: &Call) -> Result<Vec<W
 }
 
 /// See [`crate::traits::Replication::replay_blockers`]. Sessions with the oldest transactions are the suspects; without any, the longest idle.
-pub(crate) async fn of_replay(kind: EngineKind, kept: &Kept, deadline: Duration) -> Result<Vec<String>, EngineError> {
+pub(crate) async fn of_replay(
+    kind: EngineKind,
+    kept: &PersistentConnection,
+    deadline: Duration,
+) -> Result<Vec<String>, EngineError> {
     let call = Call::new("find what blocks replay", deadline);
     let list = process_list(kind);
     let sql = format!(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use regent_core::EngineKind;
 
-use super::session::{Call, Kept, Session};
+use super::session::{Call, PersistentConnection, Session};
 use crate::error::EngineError;
 
 /// SQL condition on the process list that selects applications. Binlog readers stay: a replica writes the binlog too.
@@ -46,7 +46,11 @@ pub(crate) async fn close_after_reply(kind: EngineKind, session: &mut Session, c
 }
 
 /// See [`crate::traits::Replication::close_clients`]. Holding `control` keeps a promotion from running in between.
-pub(crate) async fn close_remote(kind: EngineKind, control: &Kept, deadline: Duration) -> Result<(), EngineError> {
+pub(crate) async fn close_remote(
+    kind: EngineKind,
+    control: &PersistentConnection,
+    deadline: Duration,
+) -> Result<(), EngineError> {
     let call = Call::new("close client sessions", deadline);
     let mut session = control.lock(&call).await?;
     // TCP sessions are listed as `host:port`.

@@ -9,7 +9,7 @@ use regent_core::EngineKind;
 use regent_core::server_settings::plain_name;
 use tokio::sync::Mutex;
 
-use super::session::{Call, Kept};
+use super::session::{Call, PersistentConnection};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 
@@ -17,23 +17,23 @@ use crate::error::{EngineError, Fault};
 const MARK: u64 = 99_997;
 
 /// The delay of one server.
-pub(crate) struct Brake {
+pub(crate) struct CommitThrottle {
     /// Of the number of commits, and of the time in µs.
     names: [&'static str; 2],
-    known: Mutex<Known>,
+    known: Mutex<ThrottleState>,
 }
 
 /// What is people's of the two, and what Regent's.
-struct Known {
+struct ThrottleState {
     /// What people have set, as SQL: by the server's settings, until it was seen.
     own: [String; 2],
     /// The time that this agent has set, and the one before: it may not have been taken.
     set: Vec<u64>,
 }
 
-// === impl Known ===
+// === impl ThrottleState ===
 
-impl Known {
+impl ThrottleState {
     /// Notes what people have set, also while the brake is on; which of the two are Regent's.
     fn see(&mut self, commits: u64, us: u64) -> [bool; 2] {
         let is_marked = commits == MARK;
@@ -45,19 +45,19 @@ impl Known {
     }
 }
 
-// === impl Brake ===
+// === impl CommitThrottle ===
 
-impl Brake {
+impl CommitThrottle {
     pub(crate) fn of(kind: EngineKind, config: &Config) -> Self {
         let names = match kind {
             EngineKind::Mariadb => ["binlog_commit_wait_count", "binlog_commit_wait_usec"],
             _ => ["binlog_group_commit_sync_no_delay_count", "binlog_group_commit_sync_delay"],
         };
-        Self { names, known: Mutex::new(Known { own: names.map(|name| given(config, name)), set: Vec::new() }) }
+        Self { names, known: Mutex::new(ThrottleState { own: names.map(|name| given(config, name)), set: Vec::new() }) }
     }
 
     /// See [`crate::traits::BinlogReplication::delay_commits`].
-    pub(crate) async fn set(&self, kept: &Kept, delay: Duration, call: &Call) -> Result<(), EngineError> {
+    pub(crate) async fn set(&self, kept: &PersistentConnection, delay: Duration, call: &Call) -> Result<(), EngineError> {
         let mut session = kept.lock(call).await?;
         let (mut known, [count, time]) = (self.known.lock().await, self.names);
         let row = session.row(call, &format!("SELECT @@GLOBAL.{count} AS commits, @@GLOBAL.{time} AS us")).await?;
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn a_delay_that_another_agent_has_left_gives_way_to_the_servers_settings() {
-        let brake = Brake::of(EngineKind::Mysql, &config(&[("loose-binlog-group-commit-sync-delay", "500")]));
+        let brake = CommitThrottle::of(EngineKind::Mysql, &config(&[("loose-binlog-group-commit-sync-delay", "500")]));
         assert_eq!(brake.known.into_inner().own, ["DEFAULT", "500"]);
     }
 }

@@ -8,7 +8,7 @@
 use regent_core::EngineKind;
 use tokio::sync::Mutex;
 
-use super::session::{Call, Kept};
+use super::session::{Call, PersistentConnection};
 use crate::error::{EngineError, Fault};
 
 /// The first step: for replicas that come back into full pools, and some clients that are faster.
@@ -19,14 +19,14 @@ const TIMES: u64 = 2;
 const MOST: u64 = 100_000;
 
 /// The limit, where it is raised.
-pub(crate) struct Places {
+pub(crate) struct ConnectionReserve {
     /// Where the server counts whom it turns away.
     refused: &'static str,
-    known: Mutex<Known>,
+    known: Mutex<ReserveState>,
 }
 
 #[derive(Default)]
-struct Known {
+struct ReserveState {
     raised: Option<Raised>,
     /// So many were refused by the last look, since when somebody stands outside.
     refused: Option<u64>,
@@ -40,9 +40,9 @@ struct Raised {
     to: u64,
 }
 
-// === impl Places ===
+// === impl ConnectionReserve ===
 
-impl Places {
+impl ConnectionReserve {
     pub(crate) fn of(kind: EngineKind) -> Self {
         // MariaDB has the other name, too, and never counts there: only together with all others that do not get in.
         let refused = if kind == EngineKind::Mariadb { "Aborted_connects" } else { "Connection_errors_max_connections" };
@@ -50,7 +50,7 @@ impl Places {
     }
 
     /// See [`crate::traits::BinlogReplication::keep_places`].
-    pub(crate) async fn keep(&self, kept: &Kept, outside: usize, call: &Call) -> Result<(), EngineError> {
+    pub(crate) async fn keep(&self, kept: &PersistentConnection, outside: usize, call: &Call) -> Result<(), EngineError> {
         let mut known = self.known.lock().await;
         if outside == 0 {
             known.refused = None;

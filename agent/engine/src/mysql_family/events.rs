@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::timeout_at;
 
-use super::session::{Call, Kept, Row, Session, Target, identifier, literal};
+use super::session::{Call, PersistentConnection, Row, Session, Target, identifier, literal};
 use crate::error::{EngineError, Fault};
 use crate::temporary::Handover;
 
@@ -64,7 +64,7 @@ impl Events {
     }
 
     /// See [`crate::traits::BinlogReplication::record_events`].
-    pub(crate) async fn record(&self, status: &Kept, deadline: Duration) -> Result<(), EngineError> {
+    pub(crate) async fn record(&self, status: &PersistentConnection, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new(RECORDING, deadline);
         let late = |_| call.error(Fault::Timeout, "the write waits for a replica or a lock");
         let mut recorded_for = timeout_at(call.until, Arc::clone(&self.recorded_for).lock_owned()).await.map_err(late)?;

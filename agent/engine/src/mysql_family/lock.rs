@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::session::{Call, Kept, Row};
+use super::session::{Call, PersistentConnection, Row};
 use crate::error::{EngineError, Fault};
 
 /// The question must not use up the time of the next probe.
@@ -15,7 +15,7 @@ const ASK: Duration = Duration::from_millis(300);
 const NAMED: usize = 3;
 
 /// The error of a `probe` that was late, with its cause as the server's list of sessions tells it. [`Fault::Locked`]: a lock.
-pub(crate) async fn explain(late: EngineError, probe: &str, sessions: &Kept, list: &str) -> EngineError {
+pub(crate) async fn explain(late: EngineError, probe: &str, sessions: &PersistentConnection, list: &str) -> EngineError {
     // A lock outlives the probe's patience, or the session's own for locks.
     if !matches!(late.fault, Fault::Timeout | Fault::Refused) {
         return late;

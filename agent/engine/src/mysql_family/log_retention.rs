@@ -24,14 +24,14 @@ const OURS: u64 = 7;
 
 /// What people want, as it was found last; 0: it was never seen.
 #[derive(Debug, Default)]
-pub(crate) struct Found(AtomicU64);
+pub(crate) struct ConfiguredExpiry(AtomicU64);
 
 /// Has the server keep what `stored` lacks. What people have set is changed for no other reason, and comes back.
 pub(crate) async fn keep(
     sql: &mut Session,
     call: &Call,
     config: &Config,
-    found: &Found,
+    found: &ConfiguredExpiry,
     stored: Option<&Stored>,
 ) -> Result<(), EngineError> {
     let now = sql.row(call, "SELECT @@GLOBAL.binlog_expire_logs_seconds AS now").await?.and_then(|row| row.number("now"));

@@ -18,7 +18,7 @@ const OF_MARIADB: [&str; 3] = ["BINLOG MONITOR", "SLAVE MONITOR", "CREATE"];
 
 /// Those of a session, by its roles too.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Rights {
+pub(crate) struct LoginPrivileges {
     /// `ON *.*`.
     everywhere: BTreeSet<String>,
     may_grant: bool,
@@ -26,9 +26,9 @@ pub(crate) struct Rights {
     withheld: Vec<String>,
 }
 
-// === impl Rights ===
+// === impl LoginPrivileges ===
 
-impl Rights {
+impl LoginPrivileges {
     pub(crate) async fn ask(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let rows = session.rows(call, "SHOW GRANTS").await?;
         Ok(Self::of(rows.iter().map(super::session::Row::first)))
@@ -87,18 +87,19 @@ mod tests {
     #[test]
     fn a_login_without_super_is_limited_and_may_be_enough() {
         let managed =
-            Rights::of([MANAGED, "GRANT ROLE_ADMIN,SHOW_ROUTINE ON *.* TO `admin`@`%`", "GRANT `r`@`%` TO `admin`@`%`"]);
+            LoginPrivileges::of([MANAGED, "GRANT ROLE_ADMIN,SHOW_ROUTINE ON *.* TO `admin`@`%`", "GRANT `r`@`%` TO `admin`@`%`"]);
         assert!(managed.is_limited() && managed.lacks(EngineKind::Mysql).is_empty(), "{managed:?}");
-        let all = Rights::of(["GRANT ALL PRIVILEGES ON *.* TO `mover`@`%` IDENTIFIED BY PASSWORD '*1' WITH GRANT OPTION"]);
+        let all =
+            LoginPrivileges::of(["GRANT ALL PRIVILEGES ON *.* TO `mover`@`%` IDENTIFIED BY PASSWORD '*1' WITH GRANT OPTION"]);
         assert!(!all.is_limited() && all.lacks(EngineKind::Mariadb).is_empty(), "{all:?}");
-        assert!(Rights::of(["GRANT ALL PRIVILEGES ON `shop`.* TO `app`@`%`"]).is_limited());
+        assert!(LoginPrivileges::of(["GRANT ALL PRIVILEGES ON `shop`.* TO `app`@`%`"]).is_limited());
     }
 
     #[test]
     fn what_a_dump_would_leave_out_is_named() {
         let without = MANAGED.replace(", TRIGGER", "").replace(" WITH GRANT OPTION", "");
-        assert_eq!(Rights::of([without.as_str()]).lacks(EngineKind::Mysql), ["TRIGGER", "GRANT OPTION"]);
+        assert_eq!(LoginPrivileges::of([without.as_str()]).lacks(EngineKind::Mysql), ["TRIGGER", "GRANT OPTION"]);
         let taken = ["REVOKE INSERT, TRIGGER ON `mysql`.* FROM `admin`@`%`", "REVOKE SELECT, INSERT ON `hr`.* FROM `admin`@`%`"];
-        assert_eq!(Rights::of([MANAGED].into_iter().chain(taken)).lacks(EngineKind::Mysql), ["SELECT ON `hr`.*"]);
+        assert_eq!(LoginPrivileges::of([MANAGED].into_iter().chain(taken)).lacks(EngineKind::Mysql), ["SELECT ON `hr`.*"]);
     }
 }

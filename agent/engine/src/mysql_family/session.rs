@@ -1,7 +1,7 @@
 //! SQL sessions with MySQL and MariaDB: the text protocol, deadlines and error classification.
 //!
 //! ```text
-//!   engine ── Kept::lock ──► [ Lease ] ── run / rows ──► COM_QUERY ──► server
+//!   engine ───── lock ─────► [ Lease ] ── run / rows ──► COM_QUERY ──► server
 //!                               └── dropped while a statement is under way, timed out or broken: the connection goes too
 //! ```
 //!
@@ -11,7 +11,7 @@
 
 mod cursor;
 mod fault;
-mod kept;
+mod persistent;
 mod row;
 mod target;
 mod text;
@@ -21,7 +21,7 @@ use std::time::Duration;
 pub(crate) use cursor::RawRow;
 pub(crate) use fault::SqlError;
 use futures_util::TryStreamExt;
-pub(crate) use kept::{Kept, Lease};
+pub(crate) use persistent::{Lease, PersistentConnection};
 pub(crate) use row::Row;
 use sqlx::mysql::MySqlConnection;
 use sqlx::{AssertSqlSafe, Connection as _};

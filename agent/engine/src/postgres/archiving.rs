@@ -24,14 +24,14 @@ use super::{Postgres, wal};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 
-mod known;
 mod memory;
 mod offers;
+mod progress;
 
-use known::Look;
-use memory::Act;
+use memory::ArchiveAction;
 pub(super) use memory::Memory;
 use offers::{exists, offer};
+use progress::ArchiverStatus;
 
 /// A new primary is left alone for so long: its first writes need the disk.
 const SETTLES: Duration = Duration::from_secs(2);
@@ -74,13 +74,13 @@ impl Postgres {
     }
 
     /// `None`: nothing is archived here, or not yet.
-    async fn look_at_archive(&self, session: &mut Lease<'_>) -> Result<Option<Look>, EngineError> {
+    async fn look_at_archive(&self, session: &mut Lease<'_>) -> Result<Option<ArchiverStatus>, EngineError> {
         let rows = session.often(LOOK).await?;
         let row = session.first(rows)?;
         if row.text("mode") == "off" || (row.flag("recovery") && row.text("mode") != "always") {
             return Ok(None);
         }
-        let mut look = Look::read(&row);
+        let mut look = ArchiverStatus::read(&row);
         if let Some(own) = look.own {
             if self.memory().archive.serves_for(own) < SETTLES {
                 return Ok(None);
@@ -96,17 +96,23 @@ impl Postgres {
     }
 
     /// The WAL that should be offered, and that nobody has any more.
-    async fn act(&self, host: &dyn Host, call: Call, look: &Look, act: &Act) -> Result<Vec<String>, EngineError> {
-        if *act == Act::Nothing {
+    async fn act(
+        &self,
+        host: &dyn Host,
+        call: Call,
+        look: &ArchiverStatus,
+        act: &ArchiveAction,
+    ) -> Result<Vec<String>, EngineError> {
+        if *act == ArchiveAction::Nothing {
             return Ok(Vec::new());
         }
         let left = || call.until.saturating_duration_since(Instant::now());
         let mut session = self.status.target().connect(call).await?;
         let mut lost = Vec::new();
         match act {
-            Act::Nothing => {}
-            Act::Know(known) => return session.run(&known.sql()).await.map(|()| lost),
-            Act::Offer(names) => {
+            ArchiveAction::Nothing => {}
+            ArchiveAction::Know(known) => return session.run(&known.sql()).await.map(|()| lost),
+            ArchiveAction::Offer(names) => {
                 let offer = offer(&mut session, names, look.own).await?;
                 lost = offer.lost;
                 if offer.files.is_empty() {
@@ -115,7 +121,7 @@ impl Postgres {
                 tracing::info!(?names, "archiving files that other members may not archive");
                 host.ask(Ask::Write { files: offer.files }, left()).await?;
             }
-            Act::Withdraw(name) => {
+            ArchiveAction::Withdraw(name) => {
                 host.ask(Ask::PassTimelines { next: 0, archive: false, withdraw: vec![name.clone()] }, left()).await?;
                 if !exists(&mut session, &[name], "ready").await?.is_empty() {
                     return Err(call

@@ -15,7 +15,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout_at;
 
 use super::Postgres;
-use super::hba::{self, Clients, Former};
+use super::hba::{self, Clients, PreviousAccess};
 use super::session::Call;
 use crate::client_rules::ClientRules;
 use crate::config::Config;
@@ -43,7 +43,7 @@ pub struct Admission {
 
 /// What the server's files say of people's rules, and what was tried.
 #[derive(Debug, Default)]
-pub(super) struct Door {
+pub(super) struct ClientRulesState {
     /// The start of the server for which `loaded` and `refused` hold.
     start: u64,
     loaded: Option<ClientRules>,
@@ -59,9 +59,9 @@ pub(super) struct Door {
     by_password: bool,
 }
 
-// === impl Door ===
+// === impl ClientRulesState ===
 
-impl Door {
+impl ClientRulesState {
     /// Whether it is known yet what the server's files say of people's rules: a new agent finds them there.
     pub(super) fn is_known(&self, config: &Config) -> bool {
         self.looked || config.client_rules.is_none()
@@ -82,13 +82,13 @@ impl Door {
 
 impl Postgres {
     /// Waits for whoever changes it.
-    pub(super) async fn door(&self, call: &Call) -> Result<MutexGuard<'_, Door>, EngineError> {
+    pub(super) async fn door(&self, call: &Call) -> Result<MutexGuard<'_, ClientRulesState>, EngineError> {
         let Ok(mut door) = timeout_at(call.until, self.door.lock()).await else {
             return Err(call.error(Fault::Timeout, "an earlier call is still changing client access"));
         };
         let start = self.memory().starts;
         if door.start != start {
-            *door = Door { start, good: door.good.take(), ..Door::default() };
+            *door = ClientRulesState { start, good: door.good.take(), ..ClientRulesState::default() };
         }
         Ok(door)
     }
@@ -133,20 +133,20 @@ impl Postgres {
     }
 
     /// An agent that finds its server running: what is in force there stays until better rules are there.
-    async fn recall(&self, door: &mut Door, call: Call) -> Result<(), EngineError> {
+    async fn recall(&self, door: &mut ClientRulesState, call: Call) -> Result<(), EngineError> {
         let (rules, maps) = (hba::HBA_FILE, hba::IDENT_FILE);
         let files = format!("SELECT pg_read_file('{rules}') AS rules, pg_read_file('{maps}', 0, 1048576, true) AS maps");
         let found = self.status.lock(call).await?.row(&files).await?;
         match hba::former(found.text("rules")) {
             // An agent that ended before it had looked for errors.
-            Some(Former::By(_)) if self.misunderstood(call).await?.is_some() => {}
-            Some(Former::By(rules)) => {
+            Some(PreviousAccess::By(_)) if self.misunderstood(call).await?.is_some() => {}
+            Some(PreviousAccess::By(rules)) => {
                 // It may have ended before the server read them, too.
                 self.reload(&mut self.control.lock(call).await?).await?;
                 door.loaded = Some(ClientRules { rules, maps: found.text("maps").to_owned() });
                 door.good.clone_from(&door.loaded);
             }
-            Some(Former::ByPassword) => door.by_password = true,
+            Some(PreviousAccess::ByPassword) => door.by_password = true,
             None => {}
         }
         Ok(())
@@ -156,7 +156,7 @@ impl Postgres {
     async fn take_rules(
         &self,
         host: &dyn Host,
-        door: &mut Door,
+        door: &mut ClientRulesState,
         wanted: ClientRules,
         call: Call,
     ) -> Result<Option<String>, EngineError> {
@@ -180,7 +180,7 @@ impl Postgres {
     async fn load_rules(
         &self,
         host: &dyn Host,
-        door: &mut Door,
+        door: &mut ClientRulesState,
         rules: ClientRules,
         call: Call,
     ) -> Result<Option<String>, EngineError> {

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use regent_core::verify::{Key, Look, Piece, Seen, Table, Tables, Until};
 use tokio::sync::Mutex;
 
-use super::session::{Call, Kept, Row, Target, identifier, literal};
+use super::session::{Call, PersistentConnection, Row, Target, identifier, literal};
 use crate::error::{EngineError, Fault};
 use crate::verify::{Contents, LOOK_AGAIN, STATEMENT, micros};
 
@@ -48,7 +48,7 @@ pub(super) struct Reader {
 
 struct Connection {
     database: String,
-    session: Kept,
+    session: PersistentConnection,
     since: Instant,
     used: Instant,
 }
@@ -82,7 +82,7 @@ impl Reader {
         let fits = |known: &Connection| database.is_none_or(|database| known.database == database);
         let connection = kept.take().filter(fits).unwrap_or_else(|| {
             let (database, now) = (database.unwrap_or("postgres").to_owned(), Instant::now());
-            let session = Kept::new(self.target.clone().in_database(&database));
+            let session = PersistentConnection::new(self.target.clone().in_database(&database));
             self.worked_us.fetch_add(micros(SESSION), Ordering::Relaxed);
             Connection { database, session, since: now, used: now }
         });

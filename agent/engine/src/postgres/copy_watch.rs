@@ -32,7 +32,7 @@ pub(super) enum Reads {
 
 /// A tool, as its source sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Seen {
+struct ToolActivity {
     /// Whether the source is asked for anything.
     reads: bool,
     /// Bytes that were sent, or when it was asked last.
@@ -63,7 +63,7 @@ impl Reads {
         }
     }
 
-    fn tell(&self, host: &dyn Host, before: Seen, now: Seen) {
+    fn tell(&self, host: &dyn Host, before: ToolActivity, now: ToolActivity) {
         let Self::Copy(bytes) = self else { return };
         if now.reads {
             let share = (now.came as f64 / (*bytes).max(1) as f64).min(0.99);
@@ -93,7 +93,7 @@ pub(super) async fn watch(
 
 /// Ends only when the tool has stalled.
 async fn stalls(host: &dyn Host, source: &Target, what: &Reads) -> EngineError {
-    let mut seen = Seen::default();
+    let mut seen = ToolActivity::default();
     let (mut moved, mut heard) = (Instant::now(), Instant::now());
     loop {
         tokio::time::sleep(LOOK).await;
@@ -115,10 +115,10 @@ async fn stalls(host: &dyn Host, source: &Target, what: &Reads) -> EngineError {
     }
 }
 
-async fn look(source: &Target, what: &Reads) -> Result<Seen, EngineError> {
+async fn look(source: &Target, what: &Reads) -> Result<ToolActivity, EngineError> {
     let mut session = source.connect(Call::new(what.doing(), ANSWER)).await?;
     let row = session.row(what.question()).await?;
-    Ok(Seen { reads: row.flag("reads"), came: row.parse("came").unwrap_or(0) })
+    Ok(ToolActivity { reads: row.flag("reads"), came: row.parse("came").unwrap_or(0) })
 }
 
 /// Why a tool is given up that has not come further for so long, and whose source was not heard for `unheard`.

@@ -42,7 +42,7 @@ const WAL_ROOM: u64 = 64 << 20;
 
 /// Whom a copy is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum For {
+pub(super) enum CopyPurpose {
     /// This member. One that `follows` streams from the donor afterwards, which keeps the WAL for it.
     Member { follows: bool },
     /// A private server beside it.
@@ -198,10 +198,10 @@ impl Postgres {
 
     pub(super) async fn reclone_now(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
         // A slot that nobody sees to would hold the log of people's own server for ever.
-        self.copy_now(host, donor, For::Member { follows: donor.keeps_log }).await
+        self.copy_now(host, donor, CopyPurpose::Member { follows: donor.keeps_log }).await
     }
 
-    pub(super) async fn copy_now(&self, host: &dyn Host, donor: &Donor, whom: For) -> Result<(), EngineError> {
+    pub(super) async fn copy_now(&self, host: &dyn Host, donor: &Donor, whom: CopyPurpose) -> Result<(), EngineError> {
         let doing = "reclone";
         if self.major() == 0 {
             // A newcomer has started no server yet, and its tools are to insist on how the password is proven.
@@ -215,7 +215,7 @@ impl Postgres {
         let primary = Target::to_member(&self.config, Some(donor.member), &donor.host, donor.port);
         let (all, bytes) = match (whom, donor.bytes) {
             // Its tablespaces come into its data directory.
-            (For::Private, _) => sizes_of(&primary).await.map(|(all, _)| (all, all))?,
+            (CopyPurpose::Private, _) => sizes_of(&primary).await.map(|(all, _)| (all, all))?,
             (_, Some(bytes)) => (bytes, bytes),
             (_, None) => sizes_of(&primary).await?,
         };
@@ -229,8 +229,8 @@ impl Postgres {
         let dirs = tablespaces::places(&mut session, &self.config.data_dir).await?;
         drop(session);
         let mappings = match whom {
-            For::Private => tablespaces::into_copy(&dirs, &self.new_dir()),
-            For::Member { .. } => tablespaces::expect(host, &primary, dirs).await?,
+            CopyPurpose::Private => tablespaces::into_copy(&dirs, &self.new_dir()),
+            CopyPurpose::Member { .. } => tablespaces::expect(host, &primary, dirs).await?,
         };
         let copy = self.basebackup(host, donor, &account, (whom, mappings));
         if let Err(error) = watch(host, &primary, Reads::Copy(all), copy).await {
@@ -245,14 +245,14 @@ impl Postgres {
         host: &dyn Host,
         donor: &Donor,
         account: &str,
-        (whom, mappings): (For, Vec<String>),
+        (whom, mappings): (CopyPurpose, Vec<String>),
     ) -> Result<(), EngineError> {
         let secret = self.config.run_dir.join("basebackup.pgpass");
         let conninfo = self.donor_conninfo(donor, account);
         let mut args = vec!["-D".to_owned(), self.new_dir().display().to_string(), format!("--dbname={conninfo}")];
         args.extend(["--wal-method=stream", "--checkpoint=fast", "--no-password", "--progress"].map(str::to_owned));
         args.extend(mappings);
-        if whom == (For::Member { follows: true }) {
+        if whom == (CopyPurpose::Member { follows: true }) {
             args.extend(["--create-slot".to_owned(), format!("--slot={account}{COPY_SLOT}")]);
         }
         let env = vec![("PGPASSFILE".to_owned(), secret.display().to_string())];

@@ -19,7 +19,7 @@ use regent_core::position::Lsn;
 use regent_core::{MemberId, Position};
 use tokio::time::Instant;
 
-use super::session::{Call, Kept, Lease, Target, literal};
+use super::session::{Call, Lease, PersistentConnection, Target, literal};
 use super::{Postgres, examine, sync_rule, wal};
 use crate::config::{Config, replication_account};
 use crate::error::{EngineError, Fault};
@@ -60,8 +60,8 @@ pub(super) struct Server {
     place: Place,
     target: Target,
     ours: Target,
-    looks: Kept,
-    looks_closed: Kept,
+    looks: PersistentConnection,
+    looks_closed: PersistentConnection,
 }
 
 /// An SQL expression for a file as it is.
@@ -94,7 +94,7 @@ impl Server {
         let target = target.only_verified(place.is_site);
         let ours = target.clone().for_user("regent", &config.admin_password).for_superuser();
         let target = target.for_user(&place.login, &place.password);
-        let looks = |target: &Target| Kept::new(target.clone().with("statement_timeout", "5000"));
+        let looks = |target: &Target| PersistentConnection::new(target.clone().with("statement_timeout", "5000"));
         let (looks, looks_closed) = (looks(&target), looks(&ours));
         Self { config: config.clone(), place: place.clone(), target, ours, looks, looks_closed }
     }
@@ -116,7 +116,7 @@ impl Server {
         EngineError { detail: format!("{host}:{port} as {login}: {}", error.detail), ..error }
     }
 
-    async fn look_by(&self, looks: &Kept, call: Call) -> Result<Look, EngineError> {
+    async fn look_by(&self, looks: &PersistentConnection, call: Call) -> Result<Look, EngineError> {
         let mut session = looks.lock(call).await?;
         let progress = wal::progress(&mut session).await?;
         let position = wal::reported(&mut session, &progress).await?;

@@ -70,7 +70,7 @@ pub(super) enum Clients<'r> {
 
 /// Who got in before this agent came.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Former {
+pub(super) enum PreviousAccess {
     /// See [`Clients::ByPassword`].
     ByPassword,
     /// See [`Clients::By`]: their lines.
@@ -91,11 +91,11 @@ pub(super) fn rules(demand_tls: bool, clients: Clients<'_>) -> FileContent {
 }
 
 /// What a file that was written so says of clients; `None`: of nobody.
-pub(super) fn former(text: &str) -> Option<Former> {
+pub(super) fn former(text: &str) -> Option<PreviousAccess> {
     match text.split_once(PEOPLES) {
-        Some((_, rules)) => Some(Former::By(rules.to_owned())),
+        Some((_, rules)) => Some(PreviousAccess::By(rules.to_owned())),
         // Older agents wrote the rest of that rule otherwise.
-        None => text.contains("@regent_clients").then_some(Former::ByPassword),
+        None => text.contains("@regent_clients").then_some(PreviousAccess::ByPassword),
     }
 }
 
@@ -151,7 +151,7 @@ mod tests {
     fn a_new_agent_reads_from_the_file_who_got_in_before() {
         let people = ClientRules { rules: "host all all all md5\n".to_owned(), maps: String::new() };
         let read = |clients| former(&rules(true, clients).text);
-        assert_eq!(read(Clients::By(&people)), Some(Former::By(people.rules.clone())));
-        assert_eq!((read(Clients::ByPassword), read(Clients::Nobody)), (Some(Former::ByPassword), None));
+        assert_eq!(read(Clients::By(&people)), Some(PreviousAccess::By(people.rules.clone())));
+        assert_eq!((read(Clients::ByPassword), read(Clients::Nobody)), (Some(PreviousAccess::ByPassword), None));
     }
 }

@@ -8,6 +8,7 @@
 //! ```
 
 mod accounts;
+mod cleanup;
 mod compare;
 mod copy;
 mod definitions;
@@ -19,7 +20,6 @@ mod note;
 mod shut;
 mod slots;
 mod take_over;
-mod tidy;
 mod traits;
 
 use std::path::Path;

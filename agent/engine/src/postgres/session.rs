@@ -1,7 +1,7 @@
 //! SQL sessions with the local PostgreSQL server: the simple protocol, deadlines and error classification.
 //!
 //! ```text
-//!   engine ── Kept::lock ──► [ Lease ] ── rows / row / run ──► simple query ──► server
+//!   engine ───── lock ─────► [ Lease ] ── rows / row / run ──► simple query ──► server
 //!                               └── the connection is taken out while a statement is under way: one that timed out,
 //!                                   broke or was dropped never comes back
 //! ```
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::error::{EngineError, Fault};
 
-pub(crate) use lease::{Kept, Lease};
+pub(crate) use lease::{Lease, PersistentConnection};
 pub(crate) use row::Row;
 pub(crate) use target::Target;
 

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use regent_core::Position;
 use regent_supervisor::protocol::{Ask, Done, Start};
 
-use super::directory::For;
+use super::directory::CopyPurpose;
 use super::session::{Call, Lease, identifier};
 use super::{Postgres, settings, wal};
 use crate::error::{EngineError, Fault};
@@ -49,7 +49,7 @@ const STATE: &str = "SELECT pg_get_wal_replay_pause_state() AS pause";
 #[async_trait]
 impl TemporaryOps for Postgres {
     async fn copy(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        self.copy_now(host, donor, For::Private).await
+        self.copy_now(host, donor, CopyPurpose::Private).await
     }
 
     async fn read_all(&self, deadline: Duration) -> Result<u64, EngineError> {

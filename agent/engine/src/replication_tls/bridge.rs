@@ -2,7 +2,7 @@
 //! the given one, so it cannot do the verification. A peer without that server's certificate is sent nothing.
 //!
 //! ```text
-//!   client ── 127.0.0.1:<port> ──► [ Way ] ── verified TLS ──► server       PostgreSQL: plain as far as here
+//!   client ── 127.0.0.1:<port> ──► [ Tunnel ] ── verified TLS ──► server       PostgreSQL: plain as far as here
 //!                                                                           MySQL: TLS as far as here, too, for its password
 //! ```
 
@@ -20,19 +20,19 @@ use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::verifier::{Believes, client};
-use super::{Certificate, greeting, wary};
+use super::verifier::{TrustPolicy, client};
+use super::{Certificate, greeting, scram_guard};
 
 /// The client comes at once, and the server answers within this.
 const BEGINS: Duration = Duration::from_secs(5);
 
 /// Where to, and who must be there.
 #[derive(Clone)]
-pub(crate) struct Way {
+pub(crate) struct Tunnel {
     kind: EngineKind,
     host: String,
     port: u16,
-    believes: Believes,
+    believes: TrustPolicy,
     /// Shown to the own client, which believes anybody; PostgreSQL's needs none.
     own: Option<Certificate>,
 }
@@ -44,16 +44,16 @@ pub(crate) struct Bridge {
     failure: Arc<Mutex<Option<String>>>,
 }
 
-// === impl Way ===
+// === impl Tunnel ===
 
-impl Way {
-    pub(super) fn new(kind: EngineKind, (host, port): (&str, u16), believes: Believes, own: Certificate) -> Self {
+impl Tunnel {
+    pub(super) fn new(kind: EngineKind, (host, port): (&str, u16), believes: TrustPolicy, own: Certificate) -> Self {
         Self { kind, host: host.to_owned(), port, believes, own: Some(own) }
     }
 
     /// To another member's PostgreSQL of which nothing is known that would verify it.
     pub(crate) fn wary(host: &str, port: u16) -> Self {
-        Self { kind: EngineKind::Postgres, host: host.to_owned(), port, believes: Believes::Anybody, own: None }
+        Self { kind: EngineKind::Postgres, host: host.to_owned(), port, believes: TrustPolicy::Anybody, own: None }
     }
 
     /// Opens it for the next client that comes.
@@ -75,7 +75,7 @@ impl Way {
     pub(super) async fn carry(&self, local: &mut TcpStream) -> io::Result<()> {
         // Acknowledgements of replicas are small, and commits wait for them.
         local.set_nodelay(true)?;
-        if matches!(self.believes, Believes::Anybody) {
+        if matches!(self.believes, TrustPolicy::Anybody) {
             return self.carry_warily(local).await;
         }
         if self.kind == EngineKind::Postgres {
@@ -116,8 +116,8 @@ impl Way {
         })
         .await??;
         match speaks_tls {
-            true => wary::carry(local, timeout(BEGINS, self.verify(stream)).await??).await,
-            false => wary::carry(local, stream).await,
+            true => scram_guard::carry(local, timeout(BEGINS, self.verify(stream)).await??).await,
+            false => scram_guard::carry(local, stream).await,
         }
     }
 

@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::verifier::{Believes, client, vouches};
+use super::verifier::{TrustPolicy, client, vouches};
 use super::{Authority, greeting};
 
 const NO_TLS: &str = "its server does not offer TLS, so other members cannot verify it: restart it once, or remove the \
@@ -37,7 +37,7 @@ impl Shown {
             return Ok(Self::default());
         }
         let name = ServerName::try_from("regent-server").map_err(io::Error::other)?;
-        let config = client(Believes::Anybody).map_err(io::Error::other)?;
+        let config = client(TrustPolicy::Anybody).map_err(io::Error::other)?;
         let stream = TlsConnector::from(config).connect(name, stream).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         Ok(Self { chain: chain.to_vec() })

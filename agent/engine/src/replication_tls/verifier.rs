@@ -9,7 +9,7 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, Signa
 
 /// Whom.
 #[derive(Clone, Debug)]
-pub(super) enum Believes {
+pub(super) enum TrustPolicy {
     /// Whoever answers: to look at what it shows.
     Anybody,
     /// A server with a certificate of these.
@@ -20,12 +20,12 @@ pub(super) enum Believes {
 
 #[derive(Debug)]
 struct Verifier {
-    believes: Believes,
+    believes: TrustPolicy,
     provider: Arc<CryptoProvider>,
 }
 
 /// A client that does. The server's name counts for nothing.
-pub(super) fn client(believes: Believes) -> Result<Arc<ClientConfig>, Error> {
+pub(super) fn client(believes: TrustPolicy) -> Result<Arc<ClientConfig>, Error> {
     let provider = Arc::new(crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
     let verifier = Arc::new(Verifier { believes, provider });
@@ -59,9 +59,9 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let believed = match &self.believes {
-            Believes::Anybody => true,
-            Believes::Anchors(anchors) => anchors.iter().any(|anchor| vouches(anchor, own, others, now).is_ok()),
-            Believes::One(known) => known == own,
+            TrustPolicy::Anybody => true,
+            TrustPolicy::Anchors(anchors) => anchors.iter().any(|anchor| vouches(anchor, own, others, now).is_ok()),
+            TrustPolicy::One(known) => known == own,
         };
         match believed {
             true => Ok(ServerCertVerified::assertion()),
@@ -77,8 +77,8 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<HandshakeSignatureValid, Error> {
         match self.believes {
             // Also a certificate of a form that could not be verified.
-            Believes::Anybody => Ok(HandshakeSignatureValid::assertion()),
-            Believes::Anchors(_) | Believes::One(_) => {
+            TrustPolicy::Anybody => Ok(HandshakeSignatureValid::assertion()),
+            TrustPolicy::Anchors(_) | TrustPolicy::One(_) => {
                 crypto::verify_tls12_signature(message, own, signed, &self.provider.signature_verification_algorithms)
             }
         }
@@ -91,8 +91,8 @@ impl ServerCertVerifier for Verifier {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         match self.believes {
-            Believes::Anybody => Ok(HandshakeSignatureValid::assertion()),
-            Believes::Anchors(_) | Believes::One(_) => {
+            TrustPolicy::Anybody => Ok(HandshakeSignatureValid::assertion()),
+            TrustPolicy::Anchors(_) | TrustPolicy::One(_) => {
                 crypto::verify_tls13_signature(message, own, signed, &self.provider.signature_verification_algorithms)
             }
         }

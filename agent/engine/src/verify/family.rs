@@ -8,7 +8,7 @@ use regent_core::verify::{Key, Look, Piece, Seen, Table, Tables, Until};
 use super::{STATEMENT, micros};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::column::{Column, Columns, DIGEST_VERSION, compare};
-use crate::mysql_family::session::{Call, Kept, Row, Session, SqlError, Target, identifier, literal};
+use crate::mysql_family::session::{Call, PersistentConnection, Row, Session, SqlError, Target, identifier, literal};
 
 /// Of the server, or of Regent: each server has its own.
 const OWN: &str = "'information_schema', 'performance_schema', 'mysql', 'sys', 'regent'";
@@ -25,7 +25,7 @@ const LOCKING: [&str; 2] = ["Aria", "MyISAM"];
 
 /// The connection, and what is the same for both servers.
 pub(super) struct Family {
-    kept: Kept,
+    kept: PersistentConnection,
     /// The statement that sets the server's own limit for a SELECT.
     limit: fn(Duration) -> String,
     /// The position of all that is visible.
@@ -54,7 +54,7 @@ enum Absent {
 
 impl Family {
     pub(super) fn new(target: Target, limit: fn(Duration) -> String, position: &'static str) -> Self {
-        Self { kept: Kept::new(target.silent().with_setup(&limit(STATEMENT))), limit, position }
+        Self { kept: PersistentConnection::new(target.silent().with_setup(&limit(STATEMENT))), limit, position }
     }
 
     pub(super) fn disconnect(&self) {

@@ -15,7 +15,7 @@ use crate::mysql_family::session::{Call, Row, Target, literal};
 pub(crate) struct Mariadb(Family);
 
 /// A place in the binlog: the number of its file, and the offset.
-type Place = (u64, u64);
+type BinlogOffset = (u64, u64);
 
 // === impl Mariadb ===
 
@@ -27,7 +27,7 @@ impl Mariadb {
     }
 
     /// Up to where the binlog is written, and up to where its transactions are seen.
-    async fn places(&self, call: &Call) -> Result<(Place, Place), EngineError> {
+    async fn places(&self, call: &Call) -> Result<(BinlogOffset, BinlogOffset), EngineError> {
         let rows = self.0.rows(call, "SHOW STATUS LIKE 'binlog_snapshot_%'; SHOW MASTER STATUS").await?;
         let value = |name: &str| {
             let row = rows.iter().find(|row| row.text("Variable_name").eq_ignore_ascii_case(name));
@@ -39,7 +39,7 @@ impl Mariadb {
     }
 }
 
-fn place(file: &str, offset: &str) -> Option<Place> {
+fn place(file: &str, offset: &str) -> Option<BinlogOffset> {
     Some((file.rsplit('.').next()?.parse().ok()?, offset.parse().ok()?))
 }
 

@@ -13,7 +13,7 @@ use super::{Call, HANDSHAKE, Session, SqlError};
 use crate::config::{Config, Secret};
 use crate::error::Fault;
 use crate::mysql_family::setup::{SESSION, SILENT};
-use crate::replication_tls::{UNVERIFIED, Way};
+use crate::replication_tls::{Tunnel, UNVERIFIED};
 
 /// Where to connect, and as whom.
 #[derive(Clone)]
@@ -25,7 +25,7 @@ pub(crate) struct Target {
     /// Set where the server shows no certificate that can be read: its key encrypts the password then.
     plain: Arc<AtomicBool>,
     /// To a server of another member's that is verified.
-    way: Option<Way>,
+    way: Option<Tunnel>,
     /// By no other.
     only_so: bool,
 }
@@ -59,7 +59,7 @@ impl Target {
     }
 
     /// By a way that verifies the server, where there is one.
-    pub(crate) fn by(self, way: Option<Way>) -> Self {
+    pub(crate) fn by(self, way: Option<Tunnel>) -> Self {
         Self { way, ..self }
     }
 
@@ -111,7 +111,7 @@ impl Target {
     }
 
     /// There is no other way to try.
-    async fn open_verified(&self, way: &Way, options: MySqlConnectOptions, call: &Call) -> Result<MySqlConnection, SqlError> {
+    async fn open_verified(&self, way: &Tunnel, options: MySqlConnectOptions, call: &Call) -> Result<MySqlConnection, SqlError> {
         let unreachable = |detail: String| SqlError { number: 0, error: call.error(Fault::Unreachable, detail) };
         let bridge = way.open().await.map_err(|error| unreachable(error.to_string()))?;
         let options = options.host("127.0.0.1").port(bridge.port).ssl_mode(MySqlSslMode::Required);

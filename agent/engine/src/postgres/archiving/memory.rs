@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::known::{Known, Look};
+use super::progress::{ArchiveProgress, ArchiverStatus};
 use crate::error::{EngineError, Fault};
 
 /// A file is refused for good when it fails so often while the archive takes others.
@@ -19,12 +19,12 @@ const LASTS: Duration = Duration::from_secs(30);
 
 /// What is to be done.
 #[derive(Debug, PartialEq)]
-pub(super) enum Act {
+pub(super) enum ArchiveAction {
     Nothing,
     Offer(Vec<String>),
     /// Also for good.
     Withdraw(String),
-    Know(Known),
+    Know(ArchiveProgress),
 }
 
 /// What is known of the archiver in this run of the server.
@@ -50,7 +50,7 @@ pub(in crate::postgres) struct Memory {
 // === impl Memory ===
 
 impl Memory {
-    pub(super) fn decide(&mut self, look: &Look) -> Act {
+    pub(super) fn decide(&mut self, look: &ArchiverStatus) -> ArchiveAction {
         if let Some(name) = look.failing.as_ref().filter(|name| look.ready.contains(*name) && is_spare(name, look.own)) {
             return self.try_out(look, name);
         }
@@ -60,9 +60,9 @@ impl Memory {
             && look.ready.is_empty()
             && let Some(name) = self.aside.pop_first()
         {
-            return Act::Offer(vec![name]);
+            return ArchiveAction::Offer(vec![name]);
         }
-        look.own.map_or(Act::Nothing, |own| self.fill_up(look, own))
+        look.own.map_or(ArchiveAction::Nothing, |own| self.fill_up(look, own))
     }
 
     pub(super) fn serves_for(&mut self, own: u32) -> Duration {
@@ -72,11 +72,11 @@ impl Memory {
     }
 
     /// The archive does not take this file: or nothing, if it is away. Withdrawn, the file shows which.
-    fn try_out(&mut self, look: &Look, name: &str) -> Act {
+    fn try_out(&mut self, look: &ArchiverStatus, name: &str) -> ArchiveAction {
         match &self.failing {
             Some((known, before)) if known == name && *before <= look.failed => {
                 if look.failed < before + FAILURES {
-                    return Act::Nothing;
+                    return ArchiveAction::Nothing;
                 }
                 let rounds = self.rounds.entry(name.to_owned()).or_default();
                 *rounds += 1;
@@ -84,45 +84,45 @@ impl Memory {
                 kept.insert(name.to_owned());
                 self.archived = look.archived;
                 self.failing = None;
-                Act::Withdraw(name.to_owned())
+                ArchiveAction::Withdraw(name.to_owned())
             }
             _ => {
                 self.failing = Some((name.to_owned(), look.failed.saturating_sub(1)));
-                Act::Nothing
+                ArchiveAction::Nothing
             }
         }
     }
 
     /// Offers what the archive may lack, and notes when it has everything.
-    fn fill_up(&mut self, look: &Look, own: u32) -> Act {
+    fn fill_up(&mut self, look: &ArchiverStatus, own: u32) -> ArchiveAction {
         if look.gap.is_empty() {
             let is_own = look.newest.len() == 24 && look.newest.starts_with(&format!("{own:08X}"));
-            let known = Known { timeline: own, segment: Some(look.newest.clone()).filter(|_| is_own) };
+            let known = ArchiveProgress { timeline: own, segment: Some(look.newest.clone()).filter(|_| is_own) };
             let is_new = is_own && look.known.as_ref() != Some(&known);
-            return if is_new { Act::Know(known) } else { Act::Nothing };
+            return if is_new { ArchiveAction::Know(known) } else { ArchiveAction::Nothing };
         }
         if self.offered != look.gap {
             self.offered.clone_from(&look.gap);
             let missing: Vec<String> = look.gap.iter().filter(|name| !look.ready.contains(*name)).cloned().collect();
             if !missing.is_empty() {
-                return Act::Offer(missing);
+                return ArchiveAction::Offer(missing);
             }
         }
         if !self.aside.is_empty() || !look.ready.is_empty() {
-            return Act::Nothing;
+            return ArchiveAction::Nothing;
         }
         self.rounds.clear();
-        Act::Know(look.then.clone())
+        ArchiveAction::Know(look.then.clone())
     }
 
     /// It was done; `lost` is WAL that nobody has any more. How many files are left out for good by that.
-    pub(super) fn done(&mut self, act: &Act, lost: &[String]) -> u32 {
+    pub(super) fn done(&mut self, act: &ArchiveAction, lost: &[String]) -> u32 {
         if let [first, ..] = lost {
             let words = format!("it lacks the WAL from {first} on, which is gone: a restore from before needs a new base backup");
             tracing::error!(count = lost.len(), "the archive: {words}");
             self.told = Some((words, Instant::now()));
         }
-        let Act::Withdraw(name) = act else { return 0 };
+        let ArchiveAction::Withdraw(name) = act else { return 0 };
         if !self.refused.contains(name) {
             return 0;
         }
@@ -133,19 +133,19 @@ impl Memory {
     }
 
     /// It was not done, or not as a whole.
-    pub(super) fn failed(&mut self, act: Act) {
+    pub(super) fn failed(&mut self, act: ArchiveAction) {
         match act {
-            Act::Offer(names) => self.aside.extend(names),
-            Act::Withdraw(name) => {
+            ArchiveAction::Offer(names) => self.aside.extend(names),
+            ArchiveAction::Withdraw(name) => {
                 self.aside.remove(&name);
                 self.refused.remove(&name);
                 self.rounds.remove(&name);
             }
-            Act::Nothing | Act::Know(_) => {}
+            ArchiveAction::Nothing | ArchiveAction::Know(_) => {}
         }
     }
 
-    pub(super) fn trouble(&mut self, look: &Look) -> Option<EngineError> {
+    pub(super) fn trouble(&mut self, look: &ArchiverStatus) -> Option<EngineError> {
         let since = self.fails_since.filter(|_| look.failing.is_some());
         self.fails_since = look.failing.as_ref().map(|_| since.unwrap_or_else(Instant::now));
         let away = look.failing.as_ref().filter(|_| since.is_some_and(|since| since.elapsed() >= LASTS));

@@ -6,7 +6,7 @@ use regent_core::EngineKind;
 use regent_core::logical::{Note, Seen};
 
 use super::super::session::{Call, Row, identifier};
-use super::judge::{self, Database, Own, Server};
+use super::judge::{self, Database, Server, TargetServer};
 use super::{CONTROL, HOME, Logical, SHORT, definitions, names, once, traits};
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
@@ -134,13 +134,13 @@ impl Logical {
         Ok(Some(database))
     }
 
-    async fn ask_here(&self, note: Option<&Note>, theirs: &[Database]) -> Result<Own, EngineError> {
+    async fn ask_here(&self, note: Option<&Note>, theirs: &[Database]) -> Result<TargetServer, EngineError> {
         let (target, call) = (self.here(HOME), Call::new("inspect the cluster's own databases", SHORT));
         let mut session = target.connect(call).await?;
         let limit = "SELECT min(setting::int)::text AS workers FROM pg_settings WHERE name IN \
              ('max_logical_replication_workers', 'max_worker_processes', 'max_replication_slots', 'max_active_replication_origins')";
         let workers = session.row(limit).await?.parse("workers").unwrap_or(0);
-        let mut own = Own { major: session.major().unwrap_or(0), workers, ..Own::default() };
+        let mut own = TargetServer { major: session.major().unwrap_or(0), workers, ..TargetServer::default() };
         for row in session.rows(DATABASES).await? {
             let name = row.text("name");
             if name == HOME {

@@ -50,7 +50,7 @@ pub(super) struct Database {
 
 /// The cluster's own server.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Own {
+pub(super) struct TargetServer {
     pub(super) major: u32,
     /// For subscriptions and their copies.
     pub(super) workers: u64,
@@ -164,7 +164,7 @@ pub(super) fn there(server: &Server, databases: &[Database]) -> Vec<Finding> {
 }
 
 /// Of the cluster's own server beside it.
-pub(super) fn here(own: &Own, server: &Server, databases: &[Database]) -> Vec<Finding> {
+pub(super) fn here(own: &TargetServer, server: &Server, databases: &[Database]) -> Vec<Finding> {
     let what = "the cluster already has objects in the databases";
     let mut all = Vec::from_iter(Finding::about(true, &own.used, what, "migrate into a new cluster, without bootstrap scripts"));
     all.extend((server.major > own.major).then(|| {

@@ -7,9 +7,9 @@ use crate::error::EngineError;
 use crate::examine::Finding;
 
 /// Something that a database may hold: whether that refuses, what it is, the remedy, and the query for its names.
-type Trait = (bool, &'static str, &'static str, fn() -> String);
+type ObjectCheck = (bool, &'static str, &'static str, fn() -> String);
 
-const TRAITS: &[Trait] = &[
+const TRAITS: &[ObjectCheck] = &[
     (
         true,
         "tables without a primary key, whose rows could not be changed on the source while they are published",
@@ -71,7 +71,7 @@ const TRAITS: &[Trait] = &[
 
 /// One query for all that a database may hold: `kind`, `name`.
 pub(super) fn question() -> String {
-    let one = |(kind, (.., names)): (usize, &Trait)| format!("SELECT '{kind}' AS kind, name FROM ({}) found", names());
+    let one = |(kind, (.., names)): (usize, &ObjectCheck)| format!("SELECT '{kind}' AS kind, name FROM ({}) found", names());
     TRAITS.iter().enumerate().map(one).collect::<Vec<_>>().join(" UNION ALL ")
 }
 
@@ -95,7 +95,7 @@ pub(super) async fn incomparable(session: &mut Lease<'_>) -> Result<Vec<String>,
 
 /// One for each kind among the answers.
 pub(super) fn findings<'a>(found: impl Iterator<Item = &'a (usize, String)> + Clone) -> Vec<Finding> {
-    let one = |(kind, (refuses, what, remedy, _)): (usize, &Trait)| {
+    let one = |(kind, (refuses, what, remedy, _)): (usize, &ObjectCheck)| {
         let names: Vec<String> = found.clone().filter(|(of, _)| *of == kind).map(|(_, name)| name.clone()).collect();
         Finding::about(*refuses, &names, what, remedy)
     };

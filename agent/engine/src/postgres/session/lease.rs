@@ -10,7 +10,7 @@ use super::{Call, Row, Target};
 use crate::error::{EngineError, Fault};
 
 /// A connection that is kept between calls; one call at a time.
-pub(crate) struct Kept {
+pub(crate) struct PersistentConnection {
     target: Target,
     slot: Mutex<Option<PgConnection>>,
 }
@@ -26,7 +26,7 @@ pub(crate) struct Lease<'a> {
 
 /// How a statement reaches the server.
 #[derive(Clone, Copy)]
-enum Way {
+enum QueryProtocol {
     Simple,
     Prepared,
 }
@@ -46,9 +46,9 @@ impl Target {
     }
 }
 
-// === impl Kept ===
+// === impl PersistentConnection ===
 
-impl Kept {
+impl PersistentConnection {
     /// Connects on first use.
     pub(crate) fn new(target: Target) -> Self {
         Self { target, slot: Mutex::new(None) }
@@ -78,16 +78,16 @@ impl Lease<'_> {
     /// Runs a statement or a batch and returns all rows of all results, in order. Every statement of ours is safe to repeat:
     /// a kept connection that turns out to be dead is replaced once.
     pub(crate) async fn rows(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
-        self.ask(sql, Way::Simple).await
+        self.ask(sql, QueryProtocol::Simple).await
     }
 
     /// The same for one statement that a kept connection asks again and again: the server keeps its plan, which costs many times what
     /// the answer does. Its text never changes, and all its columns are of the type `text`.
     pub(crate) async fn often(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
-        self.ask(sql, Way::Prepared).await
+        self.ask(sql, QueryProtocol::Prepared).await
     }
 
-    async fn ask(&mut self, sql: &str, way: Way) -> Result<Vec<Row>, EngineError> {
+    async fn ask(&mut self, sql: &str, way: QueryProtocol) -> Result<Vec<Row>, EngineError> {
         let stale = std::mem::take(&mut self.stale);
         match self.attempt(sql, way).await {
             Err(error) if stale && error.fault == Fault::Unreachable => {
@@ -99,13 +99,13 @@ impl Lease<'_> {
         }
     }
 
-    async fn attempt(&mut self, sql: &str, way: Way) -> Result<Vec<Row>, EngineError> {
+    async fn attempt(&mut self, sql: &str, way: QueryProtocol) -> Result<Vec<Row>, EngineError> {
         let Some(mut connection) = self.slot.get().take() else {
             return Err(self.call.error(Fault::Unreachable, "the connection was abandoned"));
         };
         let answer = match way {
-            Way::Simple => connection.fetch_all(sqlx::raw_sql(AssertSqlSafe(sql))),
-            Way::Prepared => connection.fetch_all(sqlx::query(AssertSqlSafe(sql))),
+            QueryProtocol::Simple => connection.fetch_all(sqlx::raw_sql(AssertSqlSafe(sql))),
+            QueryProtocol::Prepared => connection.fetch_all(sqlx::query(AssertSqlSafe(sql))),
         };
         match timeout_at(self.call.until, answer).await {
             Err(_) => Err(self.call.error(Fault::Timeout, "no answer in time")),

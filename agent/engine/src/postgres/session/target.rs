@@ -13,7 +13,7 @@ use super::Call;
 use super::fault::from_sqlx;
 use crate::config::{Config, Secret, replication_account};
 use crate::error::{EngineError, Fault};
-use crate::replication_tls::{POSTGRES_REQUEST, UNVERIFIED, Way};
+use crate::replication_tls::{POSTGRES_REQUEST, Tunnel, UNVERIFIED};
 
 /// Where to connect, and as whom.
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub(crate) struct Target {
     settings: Vec<(&'static str, String)>,
     database: String,
     /// To another member's server.
-    way: Option<Way>,
+    way: Option<Tunnel>,
     /// By no other.
     only_so: bool,
     /// By TLS where the server speaks it: it may let members in by nothing else.
@@ -79,7 +79,7 @@ impl Target {
     pub(crate) fn to_member(config: &Config, member: Option<MemberId>, host: &str, port: u16) -> Self {
         let way = member.and_then(|member| {
             let verified = config.wire.way(EngineKind::Postgres, member, host, port);
-            verified.or_else(|| (!member.is_outside()).then(|| Way::wary(host, port)))
+            verified.or_else(|| (!member.is_outside()).then(|| Tunnel::wary(host, port)))
         });
         let prefers_tls = way.is_none();
         Self { way, prefers_tls, ..Self::new(host, port, &replication_account(config.member), &config.replication_password) }

@@ -1,12 +1,12 @@
 use regent_core::position::Lsn;
 
-use super::super::known::BATCH;
+use super::super::progress::BATCH;
 use super::*;
 
 /// An archive that overwrites nothing, and the archiver before it.
 #[derive(Default)]
-struct World {
-    look: Look,
+struct SimulatedArchive {
+    look: ArchiverStatus,
     ancestors: Vec<(u32, Lsn)>,
     ready: BTreeSet<String>,
     archive: BTreeSet<String>,
@@ -19,10 +19,10 @@ fn history(timeline: u32) -> String {
     format!("{timeline:08X}.history")
 }
 
-impl World {
+impl SimulatedArchive {
     fn primary(own: u32, timeline: u32, segment: Option<&str>) -> Self {
-        let known = Some(Known { timeline, segment: segment.map(str::to_owned) });
-        let look = Look { own: Some(own), known, ..Look::default() };
+        let known = Some(ArchiveProgress { timeline, segment: segment.map(str::to_owned) });
+        let look = ArchiverStatus { own: Some(own), known, ..ArchiverStatus::default() };
         Self { look, ready: [history(own)].into(), ..Self::default() }
     }
 
@@ -48,16 +48,16 @@ impl World {
         self.look.ready = in_question.filter(|name| self.ready.contains(*name)).cloned().collect();
         let act = self.memory.decide(&self.look);
         match &act {
-            Act::Nothing => {}
-            Act::Offer(names) => {
+            ArchiveAction::Nothing => {}
+            ArchiveAction::Offer(names) => {
                 let is_done = |name: &String| *name == history(own) && self.archive.contains(name);
                 self.ready.extend(names.iter().filter(|name| !is_done(name)).cloned());
             }
-            Act::Withdraw(name) => _ = self.ready.remove(name),
-            Act::Know(known) => self.look.known = Some(known.clone()),
+            ArchiveAction::Withdraw(name) => _ = self.ready.remove(name),
+            ArchiveAction::Know(known) => self.look.known = Some(known.clone()),
         }
         if self.memory.done(&act, &[]) > 0
-            && let Act::Withdraw(name) = act
+            && let ArchiveAction::Withdraw(name) = act
         {
             self.left_out.push(name);
         }
@@ -75,7 +75,7 @@ impl World {
 
 #[test]
 fn after_a_promotion_the_archive_gets_all_that_it_is_not_known_to_have() {
-    let mut world = World::primary(9, 6, Some("000000060000000000000003"));
+    let mut world = SimulatedArchive::primary(9, 6, Some("000000060000000000000003"));
     world.ancestors = vec![(6, Lsn(0x0600_0000)), (8, Lsn(0x0710_0000))];
     world.steps(20);
     assert!(world.has(7..=9));
@@ -87,7 +87,7 @@ fn after_a_promotion_the_archive_gets_all_that_it_is_not_known_to_have() {
 
 #[test]
 fn hundreds_of_timelines_are_offered_by_and_by() {
-    let mut world = World::primary(200, 2, None);
+    let mut world = SimulatedArchive::primary(200, 2, None);
     world.step();
     assert!(world.ready.len() <= BATCH + 1, "{:?}", world.ready);
     world.steps(400);
@@ -96,7 +96,7 @@ fn hundreds_of_timelines_are_offered_by_and_by() {
 
 #[test]
 fn what_the_archive_has_is_left_out_and_everything_else_goes_on() {
-    let mut world = World::primary(9, 6, None);
+    let mut world = SimulatedArchive::primary(9, 6, None);
     let rest = "00000006000000000000000A.partial".to_owned();
     world.ready.insert(rest.clone());
     world.archive = [history(7), history(8), rest.clone()].into();
@@ -108,7 +108,7 @@ fn what_the_archive_has_is_left_out_and_everything_else_goes_on() {
 
 #[test]
 fn an_archive_that_is_away_gets_everything_when_it_is_back() {
-    let mut world = World::primary(9, 6, None);
+    let mut world = SimulatedArchive::primary(9, 6, None);
     world.is_away = true;
     world.steps(100);
     assert!(!world.has(7..=9) && world.left_out.is_empty());
@@ -119,9 +119,9 @@ fn an_archive_that_is_away_gets_everything_when_it_is_back() {
 
 #[test]
 fn what_is_known_is_written_and_read() {
-    let known = Known { timeline: 7, segment: Some("00000007000000000000000A".to_owned()) };
+    let known = ArchiveProgress { timeline: 7, segment: Some("00000007000000000000000A".to_owned()) };
     assert!(known.sql().contains("'7 00000007000000000000000A@'"));
-    assert_eq!(Known::read("7 00000007000000000000000A@123"), Some(known));
-    assert_eq!(Known::read("7 @123"), Some(Known { timeline: 7, segment: None }));
-    assert_eq!(Known::read(""), None);
+    assert_eq!(ArchiveProgress::read("7 00000007000000000000000A@123"), Some(known));
+    assert_eq!(ArchiveProgress::read("7 @123"), Some(ArchiveProgress { timeline: 7, segment: None }));
+    assert_eq!(ArchiveProgress::read(""), None);
 }

@@ -10,8 +10,8 @@ fn shop() -> Database {
     Database { name: "shop".to_owned(), is_open: true, is_owned: true, ..Database::default() }
 }
 
-fn own() -> Own {
-    Own { major: 17, workers: 2, ..Own::default() }
+fn own() -> TargetServer {
+    TargetServer { major: 17, workers: 2, ..TargetServer::default() }
 }
 
 fn is_refused(all: &[Finding], words: &str) -> bool {
@@ -57,9 +57,9 @@ fn what_the_owner_of_a_managed_database_cannot_mend_is_only_told() {
 fn a_cluster_that_cannot_take_it_says_why() {
     let home = Database { name: HOME.to_owned(), locale: "ENCODING 'LATIN1'".to_owned(), ..shop() };
     let cases = [
-        (Own { used: vec!["app".to_owned()], ..own() }, shop(), "already has objects"),
-        (Own { major: 12, ..own() }, shop(), "the members are 12"),
-        (Own { workers: 1, ..own() }, shop(), "needs a worker"),
+        (TargetServer { used: vec!["app".to_owned()], ..own() }, shop(), "already has objects"),
+        (TargetServer { major: 12, ..own() }, shop(), "the members are 12"),
+        (TargetServer { workers: 1, ..own() }, shop(), "needs a worker"),
         (own(), home, "LATIN1"),
     ];
     for (own, database, words) in cases {

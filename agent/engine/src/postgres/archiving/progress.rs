@@ -14,7 +14,7 @@ const UNKNOWN: u32 = 8;
 
 /// What the archive has for certain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Known {
+pub(super) struct ArchiveProgress {
     /// The histories up to this timeline.
     pub(super) timeline: u32,
     /// The segments up to this one.
@@ -23,10 +23,10 @@ pub(super) struct Known {
 
 /// What the server says.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Look {
+pub(super) struct ArchiverStatus {
     /// The timeline of a primary.
     pub(super) own: Option<u32>,
-    pub(super) known: Option<Known>,
+    pub(super) known: Option<ArchiveProgress>,
     /// The file that was archived last.
     pub(super) newest: String,
     /// Files that were archived, attempts that failed.
@@ -36,14 +36,14 @@ pub(super) struct Look {
     pub(super) failing: Option<String>,
     /// What the archive may lack, and what is known once it has that.
     pub(super) gap: Vec<String>,
-    pub(super) then: Known,
+    pub(super) then: ArchiveProgress,
     /// Those of the files in question that wait for the archiver.
     pub(super) ready: BTreeSet<String>,
 }
 
-// === impl Known ===
+// === impl ArchiveProgress ===
 
-impl Known {
+impl ArchiveProgress {
     /// `TIMELINE SEGMENT@DATABASE`.
     pub(super) fn read(text: &str) -> Option<Self> {
         let (timeline, segment) = text.split_once('@')?.0.split_once(' ')?;
@@ -61,13 +61,13 @@ impl Known {
     }
 }
 
-// === impl Look ===
+// === impl ArchiverStatus ===
 
-impl Look {
+impl ArchiverStatus {
     pub(super) fn read(row: &Row) -> Self {
         Self {
             own: row.optional("timeline").and_then(|text| u32::from_str_radix(text, 16).ok()),
-            known: Known::read(row.text("known")),
+            known: ArchiveProgress::read(row.text("known")),
             newest: row.text("newest").to_owned(),
             archived: row.parse("archived").unwrap_or_default(),
             failed: row.parse("failed").unwrap_or_default(),
@@ -78,7 +78,7 @@ impl Look {
 
     /// What the predecessors of timeline `own` may have left undone. `size`: of a segment, bytes.
     pub(super) fn find_gap(&mut self, own: u32, ancestors: &[(u32, Lsn)], size: u64) {
-        let unknown = Known { timeline: own.saturating_sub(UNKNOWN).max(1), segment: None };
+        let unknown = ArchiveProgress { timeline: own.saturating_sub(UNKNOWN).max(1), segment: None };
         let known = self.known.clone().filter(|known| known.timeline <= own).unwrap_or(unknown);
         let segments = known.segment.iter().flat_map(|newest| segments_after(newest, ancestors, size));
         let histories = (known.timeline + 1..=own).map(|timeline| (format!("{timeline:08X}.history"), Some(timeline)));

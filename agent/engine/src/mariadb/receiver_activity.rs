@@ -12,7 +12,7 @@ const PART_COUNTS: Duration = Duration::from_secs(1);
 
 /// What came from the primary: seen by comparing what the receiver counted at the last look, so as fine as looks are frequent.
 #[derive(Default)]
-pub(super) struct Heard {
+pub(super) struct ReceiverActivity {
     heartbeats: u64,
     /// File and offset in the primary's binlog.
     place: (String, String),
@@ -23,9 +23,9 @@ pub(super) struct Heard {
     part_at: Option<Instant>,
 }
 
-// === impl Heard ===
+// === impl ReceiverActivity ===
 
-impl Heard {
+impl ReceiverActivity {
     /// How long nothing came, ms; and whether a transaction is on its way.
     fn look(&mut self, channel: &Channel) -> (u64, bool) {
         let now = Instant::now();
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn a_large_transaction_is_seen_on_its_way_until_it_is_whole() {
-        let mut heard = Heard::default();
+        let mut heard = ReceiverActivity::default();
         let mut channel = Channel { received: "0-1-7".to_owned(), source_position: "100".to_owned(), ..Channel::default() };
         assert!(!heard.look(&channel).1);
         channel.source_position = "1048676".to_owned();

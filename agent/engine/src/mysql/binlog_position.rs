@@ -21,7 +21,7 @@ const NO_VERSION: &str = "0000";
 
 /// The end of a transaction, or of a file's head.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct LogPlace {
+pub(super) struct BinlogPosition {
     /// Under which it is counted: see [`counted_as`].
     pub(super) name: String,
     file: String,
@@ -41,9 +41,9 @@ pub(super) fn is_mentioned(text: &str) -> bool {
     text.split(',').any(|source| source.split('-').nth(2) == Some(NO_VERSION))
 }
 
-// === impl LogPlace ===
+// === impl BinlogPosition ===
 
-impl LogPlace {
+impl BinlogPosition {
     /// `None`: that is no place.
     pub(super) fn new(name: &str, file: &str, offset: u64) -> Option<Self> {
         let count: u64 = file.rsplit_once('.')?.1.parse().ok()?;
@@ -97,8 +97,8 @@ mod tests {
 
     const SERVER: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
 
-    fn place(file: &str, offset: u64) -> LogPlace {
-        LogPlace::new(&counted_as(SERVER), file, offset).expect("a place")
+    fn place(file: &str, offset: u64) -> BinlogPosition {
+        BinlogPosition::new(&counted_as(SERVER), file, offset).expect("a place")
     }
 
     #[test]
@@ -113,14 +113,14 @@ mod tests {
 
     #[test]
     fn the_same_place_in_the_log_of_another_server_is_another_position() {
-        let other = LogPlace::new(&counted_as(&SERVER.replace("3e11", "4e11")), "binlog.000001", 4).expect("a place");
+        let other = BinlogPosition::new(&counted_as(&SERVER.replace("3e11", "4e11")), "binlog.000001", 4).expect("a place");
         assert!(!place("binlog.000002", 4).gtids().contains(&other.gtids()));
         assert!(is_mentioned(&format!("{SERVER}:1-5,{}", other.gtids())) && !is_mentioned(&format!("{SERVER}:1-5:7-9")));
     }
 
     #[test]
     fn a_channel_that_was_reset_has_no_place() {
-        assert_eq!(LogPlace::new(SERVER, "", 4), None);
-        assert_eq!(LogPlace::new(SERVER, "binlog.000000", 4), None);
+        assert_eq!(BinlogPosition::new(SERVER, "", 4), None);
+        assert_eq!(BinlogPosition::new(SERVER, "binlog.000000", 4), None);
     }
 }

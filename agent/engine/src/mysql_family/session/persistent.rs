@@ -11,19 +11,19 @@ use crate::error::Fault;
 const IDLE_BEFORE_PING: Duration = Duration::from_millis(200);
 
 /// A connection that is kept between calls; one call at a time.
-pub(crate) struct Kept {
+pub(crate) struct PersistentConnection {
     target: Target,
     slot: Mutex<Option<Session>>,
 }
 
-/// The right to use a [`Kept`] connection.
+/// The right to use a [`PersistentConnection`] connection.
 pub(crate) struct Lease<'a> {
     slot: MutexGuard<'a, Option<Session>>,
 }
 
-// === impl Kept ===
+// === impl PersistentConnection ===
 
-impl Kept {
+impl PersistentConnection {
     /// Connects on first use.
     pub(crate) fn new(target: Target) -> Self {
         Self { target, slot: Mutex::new(None) }
