@@ -284,8 +284,8 @@ fn in_async_who_lacks_more_than_allowed_is_refused_whatever_the_dead_primary_tel
     let settings = Settings { failover: rules, ..state.settings.clone() };
     assert_eq!(state.apply(Command::SetSettings { settings }), Applied::Changed);
     for (known, heard, told, wanted) in [
-        ("heard by this leader", true, None, "lacks 91, more than max_lag 5"),
-        ("told by another", false, Some(position(100)), "lacks 91, more than max_lag 5"),
+        ("heard by this leader", true, None, "lags by 91, more than max_lag 5"),
+        ("told by another", false, Some(position(100)), "lags by 91, more than max_lag 5"),
         ("not at all", false, None, "the last position of the former primary is unknown"),
         ("close enough", false, Some(position(12)), ""),
     ] {
