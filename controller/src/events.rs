@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::client::CALL_TIMEOUT;
 use crate::names::FIELD_MANAGER;
-use crate::restraint::Restraint;
+use crate::rate_limit::RateLimiter;
 
 /// Most Events that wait; more are dropped, and the log has them all.
 const WAITING: usize = 256;
@@ -35,7 +35,7 @@ pub struct Note {
 #[derive(Clone, Debug)]
 pub struct Events {
     sender: mpsc::Sender<(ObjectReference, Note)>,
-    restraint: Arc<Mutex<Restraint>>,
+    restraint: Arc<Mutex<RateLimiter>>,
 }
 
 // === impl Note ===

@@ -12,7 +12,6 @@ mod agent;
 mod annotations;
 mod assigned;
 mod backup;
-mod beside;
 mod command;
 mod data;
 mod expansion;
@@ -25,6 +24,7 @@ mod refusal;
 mod resources;
 pub mod review;
 mod rules;
+mod sidecars;
 mod template;
 #[cfg(test)]
 mod tests;

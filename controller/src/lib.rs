@@ -14,6 +14,6 @@ pub mod inject;
 pub mod metrics;
 pub mod names;
 pub mod policy;
+mod rate_limit;
 pub mod rest;
-mod restraint;
 pub mod webhook;

@@ -26,7 +26,7 @@ use hyper::{Request, StatusCode};
 use jiff::Timestamp;
 use kube::Client;
 use problem::Problem;
-use route::{Ask, Place};
+use route::{Ask, NamespacedName};
 use serde_json::{Map, Value, json};
 use tokio::sync::Semaphore;
 use upstream::{Kind, Upstream};
@@ -91,7 +91,7 @@ impl Rest {
                 let account = Account::named(account).ok_or_else(|| {
                     Problem::new(StatusCode::BAD_REQUEST, "there is no such account", "use account=application, owner or reader")
                 })?;
-                let secret = Place { name: account.secret(&place.name), ..place };
+                let secret = NamespacedName { name: account.secret(&place.name), ..place };
                 Ok(json_reply(StatusCode::OK, &connection(&caller.upstream.get(Kind::Secret, &secret).await?)?))
             }
             Ask::Backups(place) => caller.backups(&place).await,
@@ -171,7 +171,7 @@ fn json_reply(status: StatusCode, body: &Value) -> Reply {
 }
 
 /// An answer that says where to look.
-fn at(mut answer: Reply, place: &Place, below: &str) -> Reply {
+fn at(mut answer: Reply, place: &NamespacedName, below: &str) -> Reply {
     let path = format!("/api/v1/databases/{}/{}{below}", place.namespace, place.name);
     if let Ok(path) = HeaderValue::from_str(&path) {
         answer.headers_mut().insert(LOCATION, path);
@@ -190,7 +190,7 @@ fn is_within(wanted: &Value, found: &Value) -> bool {
 }
 
 /// Makes an object; one that is there already, and the same, was made by the same request before.
-async fn make(upstream: &Upstream, kind: Kind, place: &Place, spec: Value) -> Result<(StatusCode, Value), Problem> {
+async fn make(upstream: &Upstream, kind: Kind, place: &NamespacedName, spec: Value) -> Result<(StatusCode, Value), Problem> {
     match upstream.create(kind, place, json!({ "spec": spec })).await {
         Ok(made) => Ok((StatusCode::CREATED, made)),
         Err(problem) if problem.status() == StatusCode::CONFLICT => {
@@ -224,7 +224,7 @@ impl Caller {
     }
 
     /// A merge patch of the fields; with `If-Match` only if nobody has changed the database since it was read.
-    async fn change(&self, place: &Place, body: Map<String, Value>) -> Result<Reply, Problem> {
+    async fn change(&self, place: &NamespacedName, body: Map<String, Value>) -> Result<Reply, Problem> {
         let mut patch = json!({ "spec": body });
         let revision = self.headers.get("if-match").and_then(|value| value.to_str().ok());
         if let Some(revision) = revision.map(|revision| revision.trim_matches('"')).filter(|revision| *revision != "*") {
@@ -233,13 +233,13 @@ impl Caller {
         Ok(json_reply(StatusCode::OK, &database(self.upstream.patch(Kind::Database, place, &patch).await?)))
     }
 
-    async fn remove(&self, place: &Place) -> Result<Reply, Problem> {
+    async fn remove(&self, place: &NamespacedName) -> Result<Reply, Problem> {
         self.upstream.delete(Kind::Database, place).await?;
         let words = "the database is being deleted; its volumes, its Secret and its backups are retained";
         Ok(json_reply(StatusCode::ACCEPTED, &json!({ "message": words })))
     }
 
-    async fn backups(&self, place: &Place) -> Result<Reply, Problem> {
+    async fn backups(&self, place: &NamespacedName) -> Result<Reply, Problem> {
         let found = self.upstream.get(Kind::Database, place).await?;
         let all = self.upstream.all(Kind::Backup, &place.namespace).await?;
         let items: Vec<Value> =
@@ -247,7 +247,7 @@ impl Caller {
         Ok(json_reply(StatusCode::OK, &json!({ "recovery": found["status"]["recovery"], "items": items })))
     }
 
-    async fn save(&self, place: &Place, body: &Map<String, Value>) -> Result<Reply, Problem> {
+    async fn save(&self, place: &NamespacedName, body: &Map<String, Value>) -> Result<Reply, Problem> {
         only(body, &["name", "method", "snapshotClass"])?;
         let name = match body.get("name") {
             Some(name) => route::name(name.as_str().unwrap_or_default())?,
@@ -255,7 +255,7 @@ impl Caller {
         };
         // Of a database that is not there nothing would ever be made.
         self.upstream.get(Kind::Database, place).await?;
-        let record = Place { name, ..place.clone() };
+        let record = NamespacedName { name, ..place.clone() };
         let mut spec = body.clone();
         spec.remove("name");
         spec.entry("method").or_insert_with(|| json!(crate::database::backup::Method::default()));
@@ -265,7 +265,7 @@ impl Caller {
     }
 
     /// The process that sees to databases does it: who may change the object may ask for it.
-    async fn hand_over(&self, place: &Place, body: &Map<String, Value>) -> Result<Reply, Problem> {
+    async fn hand_over(&self, place: &NamespacedName, body: &Map<String, Value>) -> Result<Reply, Problem> {
         only(body, &["to"])?;
         let to = match body.get("to") {
             None | Some(Value::Null) => "any".to_owned(),
@@ -275,7 +275,7 @@ impl Caller {
     }
 
     /// As [`Caller::hand_over`]. What is no time is said by the status: it is judged where it counts.
-    async fn renew(&self, place: &Place, body: &Map<String, Value>) -> Result<Reply, Problem> {
+    async fn renew(&self, place: &NamespacedName, body: &Map<String, Value>) -> Result<Reply, Problem> {
         only(body, &["keep"])?;
         let keep = body.get("keep").map_or("24h", |keep| keep.as_str().unwrap_or_default());
         let good = !keep.is_empty() && keep.len() <= 20 && keep.bytes().all(|byte| byte.is_ascii_alphanumeric());
@@ -290,7 +290,13 @@ impl Caller {
     }
 
     /// A wish that is in `to`: an instant, a version. What it means is judged where it counts, and said by the status.
-    async fn wish_of(&self, place: &Place, body: &Map<String, Value>, annotation: &str, told: &str) -> Result<Reply, Problem> {
+    async fn wish_of(
+        &self,
+        place: &NamespacedName,
+        body: &Map<String, Value>,
+        annotation: &str,
+        told: &str,
+    ) -> Result<Reply, Problem> {
         let to = body.get("to").and_then(Value::as_str).unwrap_or_default();
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b" .:+-".contains(&byte);
         if body.len() != 1 || to.is_empty() || to.len() > 100 || !to.bytes().all(plain) {
@@ -301,7 +307,7 @@ impl Caller {
     }
 
     /// Asked for by an annotation of the object; another one each time.
-    async fn wish(&self, place: &Place, annotation: &str, what: &str, told: &str) -> Result<Reply, Problem> {
+    async fn wish(&self, place: &NamespacedName, annotation: &str, what: &str, told: &str) -> Result<Reply, Problem> {
         let wish = format!("{what}/{}", self.stamp()?);
         let patch = json!({ "metadata": { "annotations": { annotation: wish } } });
         self.upstream.patch(Kind::Database, place, &patch).await?;

@@ -5,9 +5,9 @@
 pub mod certificates;
 pub mod configuration;
 pub mod keeper;
+mod live_state;
 pub mod serving;
 pub mod store;
-mod surroundings;
 pub mod validity;
 
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::http::{Reply, Service, reply};
 use crate::inject::review::{Outcome, answer, refusal};
 use crate::inject::{KNOWN, Options};
 use crate::metrics::Metrics;
-use surroundings::Surroundings;
+use live_state::LiveState;
 
 /// Largest review: a pod has at most 1.5 MiB, and old and new object may be in it.
 const BODY_MAX: usize = 4 * 1024 * 1024;
@@ -68,8 +68,8 @@ impl Webhook {
             Ok(mut answer) => {
                 let request = &body["request"];
                 let why = match answer.outcome {
-                    Outcome::Judged { refusal: None } => Surroundings::of(request, &self.client).against_change().await,
-                    Outcome::Leaves => Surroundings::of(request, &self.client).against_leaving().await,
+                    Outcome::Judged { refusal: None } => LiveState::of(request, &self.client).against_change().await,
+                    Outcome::Leaves => LiveState::of(request, &self.client).against_leaving().await,
                     _ => None,
                 };
                 if let Some(why) = why {

@@ -13,15 +13,15 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod book;
-mod line;
+mod login_queue;
 mod seats;
+mod slot_table;
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use book::Book;
 pub use seats::{Seat, Seats};
+use slot_table::SlotTable;
 use tokio::sync::Notify;
 
 /// How many connections at a time, and who gives way.
@@ -47,7 +47,7 @@ pub enum Yields {
 /// The places of a port, or of several.
 #[derive(Debug)]
 pub struct Limiter {
-    book: Mutex<Book<Arc<Notify>>>,
+    book: Mutex<SlotTable<Arc<Notify>>>,
 }
 
 /// The place of one connection, idle at first; free again when dropped.
@@ -66,7 +66,7 @@ impl Limiter {
     /// All places free.
     #[must_use]
     pub fn new(limits: Limits) -> Arc<Self> {
-        Arc::new(Self { book: Mutex::new(Book::new(limits)) })
+        Arc::new(Self { book: Mutex::new(SlotTable::new(limits)) })
     }
 
     /// A place for a connection from this address; `None` if it is to be closed, for nobody gives way.
@@ -81,7 +81,7 @@ impl Limiter {
         Some(Slot { doors: Arc::clone(self), number, told, crowded: gone.is_some() })
     }
 
-    fn book(&self) -> MutexGuard<'_, Book<Arc<Notify>>> {
+    fn book(&self) -> MutexGuard<'_, SlotTable<Arc<Notify>>> {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::line::Line;
+use crate::login_queue::LoginQueue;
 
 /// The seats of a port.
 #[derive(Debug)]
 pub struct Seats {
-    line: Mutex<Line<Arc<Notify>>>,
+    line: Mutex<LoginQueue<Arc<Notify>>>,
 }
 
 /// A seat, or a place in line for one; given up when dropped.
@@ -28,7 +28,7 @@ impl Seats {
     /// So many, all free.
     #[must_use]
     pub fn new(count: usize) -> Arc<Self> {
-        Arc::new(Self { line: Mutex::new(Line::new(count)) })
+        Arc::new(Self { line: Mutex::new(LoginQueue::new(count)) })
     }
 
     /// For a connection from this address: whether it sits already, says [`Seat::is_taken`].
@@ -40,7 +40,7 @@ impl Seats {
         Seat { seats: Arc::clone(self), number, from, told }
     }
 
-    fn line(&self) -> MutexGuard<'_, Line<Arc<Notify>>> {
+    fn line(&self) -> MutexGuard<'_, LoginQueue<Arc<Notify>>> {
         self.line.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

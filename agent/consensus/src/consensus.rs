@@ -1,12 +1,12 @@
 //! The handle by which an agent takes part in Raft.
 
+mod compaction;
+mod heartbeat;
 pub mod leadership;
 mod membership;
 pub mod options;
 pub(crate) mod propose;
 mod pulse;
-mod rhythm;
-mod tidy;
 mod transfer;
 pub mod view;
 mod watcher;
@@ -32,7 +32,7 @@ use tokio::task::JoinSet;
 use crate::identity::{Identity, IdentityError, RaftDir};
 use crate::peer::network::Factory;
 use crate::peer::server::Server;
-use crate::peer::{Book, Budgets, CallError, Donation, Peers, keep_warm};
+use crate::peer::{AddressBook, Budgets, CallError, Donation, Peers, keep_warm};
 use crate::raft::{Metrics, Raft, Types};
 use crate::store::disk::Disk;
 use crate::store::{Agreed, LogStore, Machine};
@@ -165,7 +165,7 @@ impl Consensus {
         let election_max = Duration::from_millis(timings.election_max_ms);
         // As long as an election may last: an answer that is later than that helps nobody.
         let dead_after = (2 * election_max).max(Duration::from_secs(1));
-        let book = Arc::new(Book::default());
+        let book = Arc::new(AddressBook::default());
         for (member, address) in &addresses {
             book.set(*member, address);
         }
@@ -208,7 +208,7 @@ impl Consensus {
         };
         let mut tasks = JoinSet::new();
         tasks.spawn(watcher.run());
-        let (rhythm, quiet) = (rhythm::Rhythm::new(timings), Duration::from_millis(timings.election_min_ms));
+        let (rhythm, quiet) = (heartbeat::HeartbeatSchedule::new(timings), Duration::from_millis(timings.election_min_ms));
         tasks.spawn(Pulse { raft: raft.clone(), rhythm, quiet, heard }.run());
         tasks.spawn(Arc::new(server).run(listener));
         tasks.spawn(keep_warm(Arc::clone(&peers), leadership.clone(), election_max.max(Duration::from_millis(100))));

@@ -13,20 +13,19 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod alone;
 #[cfg(test)]
 mod compatibility;
 pub mod consensus;
 pub mod identity;
 pub mod passing;
 pub mod peer;
+mod quorum_loss;
 mod raft;
 #[cfg(test)]
 mod stalled_disk;
 mod store;
 pub mod tls;
 
-pub use alone::{go_on_alone, last_state};
 pub use consensus::leadership::Leadership;
 pub use consensus::options::{Options, Timings, UnsafeTimings};
 pub use consensus::propose::ProposeError;
@@ -35,5 +34,6 @@ pub use consensus::{Consensus, InitialiseError, MembershipError, ReadError, Star
 pub use identity::{Identity, IdentityError, Standing};
 pub use peer::ask::ask;
 pub use peer::{CallError, Donation, PeerHandler};
+pub use quorum_loss::{go_on_alone, last_state};
 pub use store::{Agreed, DiskError};
 pub use tls::{Holder, PeerName, Tls, TlsError, certs};

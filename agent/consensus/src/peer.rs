@@ -10,8 +10,8 @@
 //! snapshot or a TLS handshake. A connection carries one exchange at a time; one that fails or times out is dropped and
 //! another is dialled: no state outlives its connection.
 
+mod address_book;
 pub mod ask;
-mod book;
 mod budget;
 mod connection;
 mod donation;
@@ -30,7 +30,7 @@ use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest};
 use tokio::sync::mpsc;
 
-pub(crate) use book::Book;
+pub(crate) use address_book::AddressBook;
 pub(crate) use budget::Budgets;
 pub use donation::Donation;
 pub use error::CallError;

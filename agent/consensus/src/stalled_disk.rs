@@ -21,7 +21,7 @@ use crate::consensus::options::Timings;
 use crate::consensus::propose::Proposer;
 use crate::peer::network::Factory;
 use crate::peer::server::Server;
-use crate::peer::{Book, Budgets, PeerHandler, Peers};
+use crate::peer::{AddressBook, Budgets, PeerHandler, Peers};
 use crate::raft::Raft;
 use crate::store::tests::{Trouble, faulty};
 use crate::store::{Agreed, Disk};
@@ -66,7 +66,7 @@ async fn members(tasks: &mut JoinSet<()>) -> Vec<Member> {
     for (own, listener) in listeners {
         let files = certs::files(dir.path(), own);
         let tls = Tls::load(&files.ca, &files.cert, &files.key).unwrap();
-        let peers = Arc::new(Peers::new(own, tls.clone(), Arc::new(Book::default()), SOON));
+        let peers = Arc::new(Peers::new(own, tls.clone(), Arc::new(AddressBook::default()), SOON));
         let (trouble, log, machine, disk) = faulty();
         let (_, agreed) = watch::channel(Agreed::default());
         let config = Arc::new(TIMINGS.config("shop").validate().unwrap());

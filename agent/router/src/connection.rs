@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A client that has not started to log in reaches no server (PostgreSQL, where clients speak first), or holds one of a few login
-//! slots ([`crate::stranger`]).
+//! slots ([`crate::pending_login`]).
 
 use std::future::pending;
 use std::io;
@@ -28,9 +28,9 @@ use crate::lanes::Lanes;
 use crate::metrics::{PortMetrics, Refusal};
 use crate::names::Names;
 use crate::origins::Origins;
+use crate::pending_login::{First, Speaks, introduces_itself};
 use crate::session::{Reached, Session};
 use crate::socket::{prepare, reset};
-use crate::stranger::{First, Speaks, introduces_itself};
 use crate::table::Table;
 
 /// Limit of the first attempt to connect, and of any. When many held connections are released together they may overflow the

@@ -10,8 +10,8 @@ use prometheus::IntCounter;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::origins::Beginning;
+use crate::pending_login::PendingLogin;
 use crate::socket::acknowledge_at_once;
-use crate::stranger::Stranger;
 use crate::user_timeout::UserTimeout;
 
 /// So many packets to a client may belong to its login.
@@ -24,7 +24,7 @@ pub(crate) struct Counted<S> {
     /// After so many more packets the client is done with its login.
     login: u8,
     /// Until it has said who it is. What comes from it goes to the server.
-    stranger: Option<Arc<Stranger>>,
+    stranger: Option<Arc<PendingLogin>>,
     /// While it may be a header that the server would believe.
     beginning: Option<Beginning>,
     timeout: UserTimeout,
@@ -33,7 +33,7 @@ pub(crate) struct Counted<S> {
 // === impl Counted ===
 
 impl<S: AsFd> Counted<S> {
-    pub(crate) fn to_client(stream: S, written: &IntCounter, stranger: &Arc<Stranger>) -> Self {
+    pub(crate) fn to_client(stream: S, written: &IntCounter, stranger: &Arc<PendingLogin>) -> Self {
         Self {
             stream,
             written: written.clone(),
@@ -45,7 +45,7 @@ impl<S: AsFd> Counted<S> {
     }
 
     /// With a `beginning` a client that begins with a header of its own is an error: [`io::ErrorKind::InvalidData`].
-    pub(crate) fn to_server(stream: S, written: &IntCounter, stranger: &Arc<Stranger>, beginning: Option<Beginning>) -> Self {
+    pub(crate) fn to_server(stream: S, written: &IntCounter, stranger: &Arc<PendingLogin>, beginning: Option<Beginning>) -> Self {
         Self { login: 0, beginning, ..Self::to_client(stream, written, stranger) }
     }
 
@@ -126,7 +126,7 @@ mod tests {
         crate::socket::prepare(&stream);
         set_socket_send_buffer_size(&stream, 2 * LONG_REPLY)?;
         let written = IntCounter::new("written", "Bytes.").expect("a counter");
-        Ok((client, Counted::to_client(stream, &written, &Arc::new(Stranger::new(Speaks::Server)))))
+        Ok((client, Counted::to_client(stream, &written, &Arc::new(PendingLogin::new(Speaks::Server)))))
     }
 
     fn can_time_out(side: &mut Counted<TcpStream>) -> bool {

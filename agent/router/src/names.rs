@@ -33,18 +33,18 @@ pub(crate) struct Names {
     lookup: Lookup,
     /// An answer is used without a question for so long.
     fresh: Duration,
-    places: Mutex<BTreeMap<String, Place>>,
+    places: Mutex<BTreeMap<String, CacheEntry>>,
 }
 
 #[derive(Debug, Default)]
-struct Place {
+struct CacheEntry {
     last: Option<(Instant, SocketAddr)>,
     /// The question that is under way.
     asked: Option<watch::Receiver<Option<Answer>>>,
 }
 
 /// What is known before anybody waits.
-enum Known {
+enum CacheLookup {
     Fresh(SocketAddr),
     /// The last answer, if it may still be true, and the question that is under way.
     Asked(Option<SocketAddr>, watch::Receiver<Option<Answer>>),
@@ -71,8 +71,8 @@ impl Names {
             return Ok(direct);
         }
         let (last, mut asked) = match self.ask(address) {
-            Known::Fresh(fresh) => return Ok(fresh),
-            Known::Asked(last, asked) => (last, asked),
+            CacheLookup::Fresh(fresh) => return Ok(fresh),
+            CacheLookup::Asked(last, asked) => (last, asked),
         };
         let answer = async {
             let told = asked.wait_for(Option::is_some).await.map(|answer| answer.clone());
@@ -86,11 +86,11 @@ impl Names {
     }
 
     /// A fresh answer; else an older one, and the question that is under way by now.
-    fn ask(self: &Arc<Self>, address: &str) -> Known {
+    fn ask(self: &Arc<Self>, address: &str) -> CacheLookup {
         let mut places = self.places();
         let place = places.entry(address.to_owned()).or_default();
         if let Some((_, fresh)) = place.last.filter(|(at, _)| at.elapsed() < self.fresh) {
-            return Known::Fresh(fresh);
+            return CacheLookup::Fresh(fresh);
         }
         let asked = place.asked.get_or_insert_with(|| {
             let (told, asked) = watch::channel(None);
@@ -106,7 +106,7 @@ impl Names {
             asked
         });
         let asked = asked.clone();
-        Known::Asked(place.last.filter(|(at, _)| at.elapsed() < OLD).map(|(_, found)| found), asked)
+        CacheLookup::Asked(place.last.filter(|(at, _)| at.elapsed() < OLD).map(|(_, found)| found), asked)
     }
 
     /// Keeps an answer for each server of the route; ends with the router.
@@ -124,7 +124,7 @@ impl Names {
         }
     }
 
-    fn places(&self) -> MutexGuard<'_, BTreeMap<String, Place>> {
+    fn places(&self) -> MutexGuard<'_, BTreeMap<String, CacheEntry>> {
         // Each change is of one field.
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }

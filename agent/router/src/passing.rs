@@ -1,7 +1,7 @@
 //! Exposes the parsers of a client's first bytes for tests with malformed input.
 
 use crate::origins::Beginning;
-use crate::stranger;
+use crate::pending_login;
 
 /// Whether a client is refused for a PROXY header of its own. The server is `offered` so many bytes at a time, and has room for `taken`
 /// of them (both 1 and more).
@@ -25,5 +25,5 @@ pub fn tells_its_origin(said: &[u8], offered: usize, taken: usize) -> bool {
 /// For how many bytes a client of PostgreSQL that begins so is waited, before it gets a server.
 #[must_use]
 pub fn waited_for(head: [u8; 8]) -> usize {
-    stranger::length(head)
+    pending_login::length(head)
 }

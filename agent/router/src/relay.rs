@@ -18,7 +18,7 @@ thread_local! {
 
 /// One direction.
 #[derive(Default)]
-struct Way {
+struct Direction {
     /// Read and not yet taken by the other side.
     left: Vec<u8>,
     /// So many of them are written.
@@ -33,15 +33,15 @@ struct Way {
 pub(crate) struct Relay<S> {
     pub(crate) one: S,
     pub(crate) other: S,
-    there: Way,
-    back: Way,
+    there: Direction,
+    back: Direction,
 }
 
 // === impl Relay ===
 
 impl<S> Relay<S> {
     pub(crate) fn new(one: S, other: S) -> Self {
-        Self { one, other, there: Way::default(), back: Way::default() }
+        Self { one, other, there: Direction::default(), back: Direction::default() }
     }
 
     /// Goes on where it is, by another kind of streams.
@@ -68,9 +68,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Future for Relay<S> {
     }
 }
 
-// === impl Way ===
+// === impl Direction ===
 
-impl Way {
+impl Direction {
     fn poll(
         &mut self,
         context: &mut Context<'_>,

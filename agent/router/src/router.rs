@@ -20,8 +20,8 @@ use crate::listener::{accept, listen};
 use crate::metrics::RouterMetrics;
 use crate::names::Names;
 use crate::origins::Origins;
+use crate::pending_login::{SEATS, Speaks};
 use crate::route::Route;
-use crate::stranger::{SEATS, Speaks};
 use crate::table::{Stale, Table};
 
 /// How long a stopping router waits for its tasks.

@@ -16,10 +16,10 @@ use crate::counted::Counted;
 use crate::hold::Gauged;
 use crate::metrics::Refusal;
 use crate::origins::Beginning;
+use crate::pending_login::PendingLogin;
 use crate::polled::Polled;
 use crate::relay::Relay;
 use crate::socket::{mark_orderly, mark_reset, prepare};
-use crate::stranger::Stranger;
 
 /// A server that has taken the connection.
 pub(crate) struct Reached {
@@ -60,7 +60,7 @@ impl Session<TcpStream> {
         prepare(&server);
         mark_reset(&client);
         mark_reset(&server);
-        let stranger = Arc::new(Stranger::new(port.speaks));
+        let stranger = Arc::new(PendingLogin::new(port.speaks));
         let client = Counted::to_client(client, &port.metrics.bytes_out, &stranger);
         let server = Counted::to_server(server, &port.metrics.bytes_in, &stranger, port.tells_origins.then(Beginning::default));
         let (relay, open) = (Relay::new(client, server), Gauged::new(&port.metrics.open));

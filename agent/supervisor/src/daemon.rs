@@ -19,7 +19,7 @@ use signal_hook::consts::{SIGCHLD, SIGINT, SIGTERM};
 
 use crate::account::Account;
 use crate::clock::to_timespec;
-use crate::door::Door;
+use crate::control_socket::ControlSocket;
 use crate::error::Error;
 use crate::link::{Link, Ticket};
 use crate::log::Log;
@@ -66,7 +66,7 @@ const GUESTS: usize = 4;
 struct Daemon {
     setup: Setup,
     nonce: u64,
-    door: Door,
+    door: ControlSocket,
     link: Option<Link>,
     /// Who have yet to show that they are the agent: the newest.
     guests: [Option<Link>; GUESTS],
@@ -136,7 +136,7 @@ impl Daemon {
         if let Err(error) = rustix::mm::mlockall(flags) {
             setup.refused.push(format!("memory locking (mlockall): {error}"));
         }
-        let door = Door::open(&setup.options, setup.in_container, setup.has_outer, &mut setup.refused)?;
+        let door = ControlSocket::open(&setup.options, setup.in_container, setup.has_outer, &mut setup.refused)?;
         for refused in &setup.refused {
             log.say(&format!("the operating system refused {refused}"));
         }

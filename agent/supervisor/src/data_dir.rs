@@ -1,8 +1,8 @@
 //! The data directory and its copies: made beside it, swapped in when complete.
 
 mod access;
+mod disk_usage;
 mod owner;
-mod room;
 mod swap;
 mod unfinished;
 #[cfg(test)]
@@ -19,9 +19,9 @@ use crate::options::Options;
 use crate::protocol::Done;
 
 pub(crate) use access::{share_run_dir, shut_out_group};
+pub use disk_usage::used_bytes;
+pub(crate) use disk_usage::{inspect, probe_file};
 pub(crate) use owner::{check_owner, claim};
-pub use room::used_bytes;
-pub(crate) use room::{inspect, probe_file};
 pub(crate) use swap::{expect_spaces, place, prepare_new, remove_new, remove_old, swap_in};
 pub(crate) use unfinished::{begin_data, doubt_data, end_data};
 

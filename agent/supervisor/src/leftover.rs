@@ -15,7 +15,7 @@ use rustix::process::{Pid, PidfdFlags, Signal};
 use crate::clock::to_timespec;
 use crate::error::Error;
 use crate::options::Options;
-use crate::proc_fs::{self, Place};
+use crate::proc_fs::{self, DirectoryId};
 
 /// The name of the mark.
 pub(crate) const MARK: &str = "REGENT_TREE";
@@ -28,14 +28,15 @@ const SERVERS: [&str; 4] = ["mysqld", "mariadbd", "postgres", "postmaster"];
 
 /// The value of the mark: the parent directory, whatever it is called where the reader stands, and the name in it.
 pub(crate) fn mark(options: &Options) -> String {
-    let parent = Place::of(options.parent()).map(Place::text).unwrap_or_default();
+    let parent = DirectoryId::of(options.parent()).map(DirectoryId::text).unwrap_or_default();
     format!("{parent}:{}", options.data_dir.file_name().unwrap_or_default().to_string_lossy())
 }
 
 /// Kills all leftovers and waits until they are gone. Returns how many there were.
 pub(crate) fn kill_all(options: &Options) -> Result<usize, Error> {
     let mark = format!("{MARK}={}", mark(options));
-    let places: Vec<Place> = ["", ".new", ".old"].iter().filter_map(|suffix| Place::of(&options.beside(suffix))).collect();
+    let places: Vec<DirectoryId> =
+        ["", ".new", ".old"].iter().filter_map(|suffix| DirectoryId::of(&options.beside(suffix))).collect();
     let until = Instant::now() + WAIT_MAX;
     let mut killed = Vec::new();
     loop {
@@ -55,11 +56,11 @@ pub(crate) fn kill_all(options: &Options) -> Result<usize, Error> {
     }
 }
 
-fn is_leftover(pid: Pid, options: &Options, mark: &str, places: &[Place]) -> bool {
+fn is_leftover(pid: Pid, options: &Options, mark: &str, places: &[DirectoryId]) -> bool {
     if proc_fs::has_env(pid, mark) {
         return true;
     }
-    let works_here = Place::of(&proc_fs::path(pid, "cwd")).is_some_and(|cwd| places.contains(&cwd));
+    let works_here = DirectoryId::of(&proc_fs::path(pid, "cwd")).is_some_and(|cwd| places.contains(&cwd));
     works_here && is_server(pid, options)
 }
 

@@ -23,7 +23,7 @@ use crate::daemon::{self, Setup};
 use crate::error::Error;
 use crate::options::{Namespace, Options};
 use crate::tree::Reach;
-use crate::{data_dir, door, files, leftover};
+use crate::{control_socket, data_dir, files, leftover};
 
 /// The sub-command of the process inside the namespace.
 pub(crate) const INNER_COMMAND: &str = "supervise-inner";
@@ -93,7 +93,7 @@ fn supervise(options: &Options) -> Result<ExitCode, Error> {
     let must_stay = agent.is_some() && !rustix::process::geteuid().is_root();
     // Whoever starts a server for himself alone has its directory to himself, too.
     let bound = rustix::process::parent_process_death_signal().is_ok_and(|signal| signal.is_some());
-    if let Some(dir) = account.as_ref().filter(|_| !bound).and_then(|server| door::weak_spot(&options.socket, server)) {
+    if let Some(dir) = account.as_ref().filter(|_| !bound).and_then(|server| control_socket::weak_spot(&options.socket, server)) {
         eprintln!(
             "regent-supervisor: the server's user can replace the agent's socket, because it can modify {}: put --socket in a \
              directory that only root can modify",

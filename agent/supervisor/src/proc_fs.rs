@@ -8,23 +8,23 @@ use rustix::process::Pid;
 
 /// A directory by device and inode: the same in every mount namespace and below every root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct DirectoryId {
     dev: u64,
     ino: u64,
 }
 
 /// A process as it was seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct ObservedProcess {
     pub(crate) pid: Pid,
     pub(crate) parent: i32,
     /// Ended, waits for its parent.
     pub(crate) zombie: bool,
 }
 
-// === impl Place ===
+// === impl DirectoryId ===
 
-impl Place {
+impl DirectoryId {
     /// `None` where there is no such directory, or we may not look.
     pub(crate) fn of(path: &Path) -> Option<Self> {
         let meta = fs::metadata(path).ok()?;
@@ -50,24 +50,24 @@ pub(crate) fn is_ours() -> bool {
 }
 
 /// All processes that can be seen.
-pub(crate) fn all() -> Vec<Seen> {
+pub(crate) fn all() -> Vec<ObservedProcess> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).filter_map(see).collect()
 }
 
 /// One process; `None` when it is gone.
-pub(crate) fn see(number: i32) -> Option<Seen> {
+pub(crate) fn see(number: i32) -> Option<ObservedProcess> {
     let stat = fs::read_to_string(format!("/proc/{number}/stat")).ok()?;
     // The name may hold blanks and brackets: what follows it starts after the last ')'.
     let mut rest = stat.rsplit_once(')')?.1.split_ascii_whitespace();
     let zombie = matches!(rest.next()?, "Z" | "X");
-    Some(Seen { pid: Pid::from_raw(number)?, parent: rest.next()?.parse().ok()?, zombie })
+    Some(ObservedProcess { pid: Pid::from_raw(number)?, parent: rest.next()?.parse().ok()?, zombie })
 }
 
 /// Everything below `root`, nearest first.
-pub(crate) fn descendants(root: Pid) -> Vec<Seen> {
+pub(crate) fn descendants(root: Pid) -> Vec<ObservedProcess> {
     let all = all();
-    let mut found: Vec<Seen> = Vec::new();
+    let mut found: Vec<ObservedProcess> = Vec::new();
     let mut parents = vec![root.as_raw_nonzero().get()];
     while let Some(parent) = parents.pop() {
         for seen in all.iter().filter(|seen| seen.parent == parent) {

@@ -80,7 +80,7 @@ pub(crate) fn kill_marked(group: Pid, mark: &str) -> bool {
 }
 
 /// SIGKILL for a process that was seen in `/proc`, unless its number belongs to another one by now.
-pub(crate) fn kill_seen(seen: proc_fs::Seen) -> bool {
+pub(crate) fn kill_seen(seen: proc_fs::ObservedProcess) -> bool {
     let Ok(pidfd) = rustix::process::pidfd_open(seen.pid, PidfdFlags::empty()) else { return false };
     let again = proc_fs::see(seen.pid.as_raw_nonzero().get());
     let own = rustix::process::getpid().as_raw_nonzero().get();

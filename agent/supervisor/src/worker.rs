@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::options::Options;
 use crate::protocol::{Done, FileContent, Home, Start};
 use crate::wake::Wake;
-use crate::{data_dir, files, take_in};
+use crate::{data_dir, files, restore_swap};
 
 /// What it can do.
 #[derive(Debug)]
@@ -80,7 +80,7 @@ fn perform(task: Task, options: &Options, account: Option<&Account>) -> Result<D
         Task::Place { homes, only_look } => data_dir::place(options, account, &homes, only_look),
         Task::ExpectSpaces { dirs } => data_dir::expect_spaces(options, account, &dirs),
         Task::SwapIn => data_dir::swap_in(options),
-        Task::TakeIn { now, life, new } => take_in::take_in(options, account, (now, life), new),
+        Task::TakeIn { now, life, new } => restore_swap::take_in(options, account, (now, life), new),
         Task::RemoveOld => data_dir::remove_old(options),
         Task::RemoveScratch => data_dir::remove_scratch(options),
         Task::FindScripts { folder } => files::find_scripts(options, folder.as_deref()),

@@ -16,11 +16,11 @@ use serde_json::json;
 use super::advice;
 use super::api::Objects;
 use super::blueprint::Blueprint;
-use super::doubts::Doubts;
-use super::ground::{self, Ground, is_founded};
+use super::grace_periods::GracePeriods;
 use super::janitor;
 use super::objects::{Kind, Seen};
 use super::platform::Platform;
+use super::preflight::{self, Preflight, is_founded};
 use super::queue::{Depth, Key};
 use super::secrets::{self, Tokens};
 use super::trust::AUTHORITY;
@@ -41,7 +41,7 @@ pub struct Reconciler {
     pub(super) agent_port: u16,
     events: Events,
     told: Mutex<HashMap<(Key, Depth), Vec<Note>>>,
-    pub(super) doubts: Doubts,
+    pub(super) doubts: GracePeriods,
     platform: Platform,
 }
 
@@ -68,7 +68,7 @@ impl Reconciler {
     /// A reconciler that acts through `client`. Agents answer at `agent_port` of their pods.
     #[must_use]
     pub fn new(client: Client, events: Events, metrics: Arc<Metrics>, tokens: Tokens, agent_port: u16) -> Self {
-        let (told, doubts, platform) = (Mutex::default(), Doubts::default(), Platform::default());
+        let (told, doubts, platform) = (Mutex::default(), GracePeriods::default(), Platform::default());
         Self { client, metrics, tokens, agent_port, events, told, doubts, platform }
     }
 
@@ -122,10 +122,10 @@ impl Reconciler {
     /// Makes the objects, or touches nothing if something is in the way.
     async fn make(&self, blueprint: &Blueprint, notes: &mut Vec<Note>) -> Result<Made, LookError> {
         let objects = Objects::new(self.client.clone(), &blueprint.namespace);
-        match ground::survey(&objects, blueprint).await? {
-            Ground::Free(found) => self.write(&objects, blueprint, &found, notes).await.map(|()| Made::Done),
-            Ground::Leaving => Ok(Made::Wait),
-            Ground::Blocked(obstacle) => {
+        match preflight::survey(&objects, blueprint).await? {
+            Preflight::Free(found) => self.write(&objects, blueprint, &found, notes).await.map(|()| Made::Done),
+            Preflight::Leaving => Ok(Made::Wait),
+            Preflight::Blocked(obstacle) => {
                 let text = format!("{obstacle}; nothing was changed, and the pods wait");
                 notes.push(Note::warning(obstacle.reason(), "Reconcile", text));
                 Ok(Made::Refused)

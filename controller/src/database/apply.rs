@@ -45,7 +45,7 @@ enum StepError {
 }
 
 /// What steps are done with.
-struct Hands<'a> {
+struct StepContext<'a> {
     client: &'a Client,
     namespace: &'a str,
     database: &'a Database,
@@ -65,7 +65,7 @@ pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Re
     let mut plan = plan(database, &seen, &now);
     let namespace = database.namespace().unwrap_or_default();
     let objects = Objects::by(MANAGER, client.clone(), &namespace);
-    let hands = Hands { client, namespace: &namespace, database, cluster: &cluster, objects, reach };
+    let hands = StepContext { client, namespace: &namespace, database, cluster: &cluster, objects, reach };
     let mut stored = database.status.clone();
     if plan.steps.iter().any(Step::counts_once) {
         // Written down before, and only over what was seen.
@@ -182,9 +182,9 @@ impl StepError {
     }
 }
 
-// === impl Hands ===
+// === impl StepContext ===
 
-impl Hands<'_> {
+impl StepContext<'_> {
     /// Returns what a member says that is asked for a restore.
     async fn carry_out(&self, step: &Step) -> Result<Value, StepError> {
         match step {

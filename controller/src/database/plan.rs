@@ -11,7 +11,7 @@ use super::backup::{Backup, BackupState, catalog, schedule, snapshots};
 use super::connection::{self, Account, Told};
 use super::kind::{Binding, Condition, Database, DatabaseStatus};
 use super::observed::{ObservedState, QUOTA};
-use super::rollout::Course;
+use super::rollout::RolloutPlan;
 use super::storage::{retained, size};
 use super::template::{Made, Others, Shape};
 use super::tune::Tuned;
@@ -275,7 +275,7 @@ fn taken(seen: &ObservedState) -> Finding {
     Err(("NameTaken", words))
 }
 
-fn steps(database: &Database, seen: &ObservedState, course: &Course, now: &str) -> Vec<Step> {
+fn steps(database: &Database, seen: &ObservedState, course: &RolloutPlan, now: &str) -> Vec<Step> {
     let spec = &database.spec;
     let mut steps: Vec<Step> = Vec::new();
     // First: a full disk may be what keeps everything else from being done.

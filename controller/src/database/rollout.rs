@@ -16,7 +16,7 @@ const DOWN: i64 = 60;
 
 /// What servers get while another version is wanted than they have.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Course {
+pub(super) struct RolloutPlan {
     /// Tag of the image in their pod template.
     pub(super) tag: String,
     /// Pods below this number keep what they have, whatever else is replaced.
@@ -39,7 +39,7 @@ fn parts_of_series(database: &Database) -> usize {
 }
 
 /// Which version the servers get, and on what way.
-pub(super) fn course(database: &Database, seen: &ObservedState, now: &str) -> Course {
+pub(super) fn course(database: &Database, seen: &ObservedState, now: &str) -> RolloutPlan {
     let spec = &database.spec;
     let before = database.status.as_ref().map(|status| status.version.clone());
     let tag = seen.set.as_ref().map(|set| set.version.clone()).or(before).filter(|version| !version.is_empty());
@@ -47,13 +47,13 @@ pub(super) fn course(database: &Database, seen: &ObservedState, now: &str) -> Co
         // As the other one has it, whose data it begins with.
         let origin = seen.origin.as_ref().and_then(|origin| origin.as_ref().ok()).map(|found| found.version.clone());
         let version = spec.version.clone().or(origin).filter(|version| !version.is_empty());
-        return Course::plain(version.unwrap_or_else(|| spec.engine.newest().to_owned()));
+        return RolloutPlan::plain(version.unwrap_or_else(|| spec.engine.newest().to_owned()));
     };
     let data = data_version(database, seen);
     let has = match &data {
         // No server ever ran, and none can: what was asked for was a mistake.
         Some(none) if none.is_empty() && (seen.trouble.is_some() || seen.claims.iter().all(|claim| claim.has == 0)) => {
-            return Course::plain(spec.version.clone().unwrap_or(tag));
+            return RolloutPlan::plain(spec.version.clone().unwrap_or(tag));
         }
         // What runs, not what was asked for: that may have been a mistake.
         Some(data) if !data.is_empty() => data,
@@ -79,7 +79,7 @@ pub(super) fn course(database: &Database, seen: &ObservedState, now: &str) -> Co
     }
     match spec.engine {
         Engine::Postgres if same_series(database, &wanted, has) => postgres::lands(database, seen, wanted),
-        _ if same_series(database, &wanted, has) => Course::plain(wanted),
+        _ if same_series(database, &wanted, has) => RolloutPlan::plain(wanted),
         Engine::Postgres => postgres::course(database, seen, upgrade::Change { tag: &tag, has, wanted: &wanted }, now),
         Engine::Mysql | Engine::Mariadb => {
             upgrade::course(database, seen, upgrade::Change { tag: &tag, has, wanted: &wanted }, now)
@@ -88,14 +88,20 @@ pub(super) fn course(database: &Database, seen: &ObservedState, now: &str) -> Co
 }
 
 /// Nobody gets another server than he has.
-pub(super) fn refused(database: &Database, seen: &ObservedState, tag: &str, has: &str, why: (&'static str, String)) -> Course {
+pub(super) fn refused(
+    database: &Database,
+    seen: &ObservedState,
+    tag: &str,
+    has: &str,
+    why: (&'static str, String),
+) -> RolloutPlan {
     let is_between = !same_series(database, tag, has);
     let least = seen.set.as_ref().filter(|_| is_between).map_or(0, |set| set.partition);
     // Without pods Kubernetes would finish what has begun.
     let old = upgrade::before(database, has).filter(|_| is_between && !database.spec.running);
     // It is needed for the way back, and later looks know it by this alone.
     let told = database.status.as_ref().and_then(|status| status.upgrade.clone()).filter(|_| is_between);
-    Course { least, told, ..Course::stay(old.unwrap_or_else(|| tag.to_owned()), why) }
+    RolloutPlan { least, told, ..RolloutPlan::stay(old.unwrap_or_else(|| tag.to_owned()), why) }
 }
 
 /// The version that the data have been in last, as its server says it; empty: in none. `None`: an older controller has not written it down.
@@ -233,9 +239,9 @@ fn is_down(database: &Database, seen: &ObservedState, now: &str) -> bool {
     long && !serves(seen)
 }
 
-// === impl Course ===
+// === impl RolloutPlan ===
 
-impl Course {
+impl RolloutPlan {
     /// Every server gets `tag`, one after the other.
     pub(super) fn plain(tag: String) -> Self {
         Self { tag, least: 0, steps: Vec::new(), told: None, finding: Ok(()) }

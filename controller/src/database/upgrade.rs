@@ -18,7 +18,7 @@ use super::backup::catalog;
 use super::kind::{Database, Upgrade};
 use super::observed::ObservedState;
 use super::plan::{Step, copies_of, name, server};
-use super::rollout::{Course, refused, same_series, waits};
+use super::rollout::{RolloutPlan, refused, same_series, waits};
 use super::{restore, scale};
 
 /// Annotation: the version that all members shall have. One of them has it already when a person is asked for this word. Behind a `/`
@@ -55,7 +55,7 @@ pub(super) fn before(database: &Database, has: &str) -> Option<String> {
 }
 
 /// How the servers of `database` come to another series.
-pub(super) fn course(database: &Database, seen: &ObservedState, change: Change<'_>, now: &str) -> Course {
+pub(super) fn course(database: &Database, seen: &ObservedState, change: Change<'_>, now: &str) -> RolloutPlan {
     let Change { tag, has, wanted } = change;
     let versions = Version::of(has).zip(Version::of(wanted));
     let engine = database.spec.engine.kind();
@@ -76,13 +76,13 @@ pub(super) fn course(database: &Database, seen: &ObservedState, change: Change<'
         Stage::Saves => {
             let record = catalog::record(database, &backup_of(database, &upgrade));
             let words = format!("the upgrade to {wanted} is waiting for a running backup");
-            Course { steps: vec![Step::Apply(record)], ..Course::stay(upgrade.from.clone(), ("UpgradeWaits", words)) }
+            RolloutPlan { steps: vec![Step::Apply(record)], ..RolloutPlan::stay(upgrade.from.clone(), ("UpgradeWaits", words)) }
         }
-        Stage::Waits(words) => Course::stay(upgrade.from.clone(), ("UpgradeWaits", words)),
+        Stage::Waits(words) => RolloutPlan::stay(upgrade.from.clone(), ("UpgradeWaits", words)),
         Stage::Tries(reason, words) => {
-            Course { least: scale::pods(database, seen) - 1, ..Course::stay(wanted.to_owned(), (reason, words)) }
+            RolloutPlan { least: scale::pods(database, seen) - 1, ..RolloutPlan::stay(wanted.to_owned(), (reason, words)) }
         }
-        Stage::Goes => Course::plain(wanted.to_owned()),
+        Stage::Goes => RolloutPlan::plain(wanted.to_owned()),
     };
     upgrade.says = match &course.finding {
         Ok(()) => format!("upgrading the servers to {wanted} one at a time, the primary last"),

@@ -28,7 +28,7 @@ const AT_ONCE: u16 = 8;
 const AGAIN: Duration = Duration::from_secs(10);
 
 /// What every look needs.
-struct Eyes {
+struct ReconcileContext {
     client: Client,
     agent_port: u16,
     defaults: Defaults,
@@ -45,12 +45,12 @@ pub async fn run(
     figures: Arc<Figures>,
     pulse: Arc<Pulse>,
 ) {
-    let eyes = Arc::new(Eyes { client: clients.acting, agent_port, defaults, figures, pulse });
+    let eyes = Arc::new(ReconcileContext { client: clients.acting, agent_port, defaults, figures, pulse });
     let scopes: Vec<Option<&String>> = if namespaces.is_empty() { vec![None] } else { namespaces.iter().map(Some).collect() };
     join_all(scopes.into_iter().map(|namespace| within(clients.watching.clone(), namespace, Arc::clone(&eyes)))).await;
 }
 
-async fn within(watching: Client, namespace: Option<&String>, eyes: Arc<Eyes>) {
+async fn within(watching: Client, namespace: Option<&String>, eyes: Arc<ReconcileContext>) {
     let (databases, sets, backups): (Api<Database>, Api<StatefulSet>, Api<Backup>) = match namespace {
         Some(namespace) => (
             Api::namespaced(watching.clone(), namespace),
@@ -69,7 +69,7 @@ async fn within(watching: Client, namespace: Option<&String>, eyes: Arc<Eyes>) {
     looks.for_each(|_| std::future::ready(())).await;
 }
 
-async fn look(database: Arc<Database>, eyes: Arc<Eyes>) -> Result<Action, LookError> {
+async fn look(database: Arc<Database>, eyes: Arc<ReconcileContext>) -> Result<Action, LookError> {
     eyes.pulse.beat();
     eyes.figures.note(&database);
     // Its objects go with it.
@@ -79,7 +79,7 @@ async fn look(database: Arc<Database>, eyes: Arc<Eyes>) -> Result<Action, LookEr
     see_to(&eyes.client, &eyes.defaults.complete(&database), eyes.agent_port).await.map(Action::requeue)
 }
 
-fn failed(database: Arc<Database>, error: &LookError, _: Arc<Eyes>) -> Action {
+fn failed(database: Arc<Database>, error: &LookError, _: Arc<ReconcileContext>) -> Action {
     tracing::warn!(%error, database = database.name_any(), namespace = database.namespace(), "a look failed");
     Action::requeue(AGAIN)
 }

@@ -4,11 +4,11 @@ use k8s_openapi::api::core::v1::PodSpec;
 use serde_json::{Value, json};
 
 use super::agent;
-use super::beside;
 use super::facts::Facts;
 use super::options::Options;
 use super::refusal::Refusal;
 use super::review::joins;
+use super::sidecars;
 use super::write;
 use crate::names;
 
@@ -58,7 +58,7 @@ pub(crate) fn of_owned(adoption: Option<Adoption>, owned: &[String]) -> Option<S
 
 /// Whether the data go back in this pod, and its own server starts afterwards.
 pub(crate) fn is_given_back(spec: &PodSpec) -> bool {
-    spec.init_containers.iter().flatten().any(|container| container.name == beside::RETURN)
+    spec.init_containers.iter().flatten().any(|container| container.name == sidecars::RETURN)
 }
 
 /// The pod stays as its owner wrote it, but for what brings the data back before its server starts.
@@ -66,7 +66,7 @@ pub(crate) fn give_back(pod: &mut Value, facts: &Facts, spec: &PodSpec, options:
     let mut member = pod.clone();
     write::write(&mut member, facts, spec, options);
     let mut first = member["spec"]["initContainers"].as_array().cloned().unwrap_or_default();
-    first.retain(|container| container["name"] != agent::AGENT && container["name"] != beside::ARCHIVE);
+    first.retain(|container| container["name"] != agent::AGENT && container["name"] != sidecars::ARCHIVE);
     pod["metadata"] = member["metadata"].clone();
     let spec = &mut pod["spec"];
     spec["initContainers"] = json!(first);

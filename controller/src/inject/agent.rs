@@ -55,7 +55,7 @@ const ALIVE: &str = "/liveness";
 const HUNG_SECONDS: u32 = 10;
 
 /// What the agent is told of its pod, as injection leaves it.
-pub(crate) struct Surroundings {
+pub(crate) struct PodContext {
     /// Name of the headless Service.
     pub(crate) subdomain: String,
     /// From the pod's deletion to SIGKILL.
@@ -226,7 +226,7 @@ pub(crate) fn home(install: &Value, facts: &Facts, own_raft: bool, is_early: boo
 }
 
 /// The agent, a native sidecar. `own_raft`: the pod has a volume for the Raft log.
-pub(crate) fn agent(facts: &Facts, options: &Options, pod: &Surroundings, own_raft: bool) -> Value {
+pub(crate) fn agent(facts: &Facts, options: &Options, pod: &PodContext, own_raft: bool) -> Value {
     let state = match own_raft {
         true => json!({ "name": RAFT, "mountPath": STATE_DIR }),
         false => json!({ "name": facts.data.volume, "mountPath": STATE_DIR, "subPath": AGENT }),
@@ -275,7 +275,7 @@ pub(crate) fn agent(facts: &Facts, options: &Options, pod: &Surroundings, own_ra
     })
 }
 
-fn env(facts: &Facts, options: &Options, pod: &Surroundings) -> Vec<Value> {
+fn env(facts: &Facts, options: &Options, pod: &PodContext) -> Vec<Value> {
     let slice_port = facts.slice_port.unwrap_or(options.slice_port);
     let mut set: Vec<(&str, String)> = vec![
         ("REGENT_CLUSTER", facts.cluster.to_string()),

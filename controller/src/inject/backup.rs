@@ -11,14 +11,14 @@ use super::refusal::Refusal;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Backups {
     /// Where log and copies of this cluster go.
-    pub(crate) kept: Option<Kept>,
+    pub(crate) kept: Option<BackupPolicy>,
     /// What the cluster is founded upon.
     pub(crate) origin: Option<Origin>,
 }
 
 /// A store, and how it is opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct BackupRepository {
     pub(crate) url: String,
     /// Secret with the store's options.
     pub(crate) secret: Option<String>,
@@ -28,8 +28,8 @@ pub(crate) struct Place {
 
 /// The backups that are made.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Kept {
-    pub(crate) place: Place,
+pub(crate) struct BackupPolicy {
+    pub(crate) place: BackupRepository,
     /// As the settings file has them: `interval_s`, `at`, `keep`.
     pub(crate) plan: Value,
     /// The most that the archive's container may take.
@@ -39,7 +39,7 @@ pub(crate) struct Kept {
 /// A backup of another cluster, or of an earlier life of this one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Origin {
-    pub(crate) place: Place,
+    pub(crate) place: BackupRepository,
     pub(crate) cluster: String,
     /// The instant, as `regent restore` is told it.
     pub(crate) wish: Vec<String>,
@@ -104,7 +104,7 @@ pub(crate) fn read(all: &BTreeMap<String, String>) -> Result<Backups, Refusal> {
 }
 
 /// `snapshot:ID`, `snapshot:ID+` and what is in a store, or that alone.
-fn volume(all: &BTreeMap<String, String>, text: &str, kept: Option<&Kept>) -> Result<Origin, Refusal> {
+fn volume(all: &BTreeMap<String, String>, text: &str, kept: Option<&BackupPolicy>) -> Result<Origin, Refusal> {
     let Some(snapshot) = text.strip_prefix(SNAPSHOT) else { return origin(all, text, kept) };
     let (id, log) = snapshot.split_once('+').map_or((snapshot, None), |(id, log)| (id, Some(log)));
     if id.is_empty() || !id.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
@@ -118,7 +118,7 @@ fn bad(name: &'static str, value: &str, wanted: impl Into<String>) -> Refusal {
     Refusal::BadAnnotation { name, value: value.to_owned(), wanted: wanted.into() }
 }
 
-fn kept(all: &BTreeMap<String, String>, url: &str) -> Result<Kept, Refusal> {
+fn kept(all: &BTreeMap<String, String>, url: &str) -> Result<BackupPolicy, Refusal> {
     check_url(STORE, url, url)?;
     let mut plan = json!({});
     if let Some(text) = all.get(INTERVAL) {
@@ -142,15 +142,15 @@ fn kept(all: &BTreeMap<String, String>, url: &str) -> Result<Kept, Refusal> {
         let number = text.strip_suffix("Mi").or_else(|| text.strip_suffix("Gi")).and_then(|number| number.parse::<u32>().ok());
         number.filter(|number| *number > 0).map(|_| text.clone()).ok_or_else(|| bad(MEMORY, text, "use a size such as 1Gi"))
     });
-    Ok(Kept {
-        place: Place { url: url.to_owned(), secret: secret(all, SECRET)?, key: secret(all, KEY)? },
+    Ok(BackupPolicy {
+        place: BackupRepository { url: url.to_owned(), secret: secret(all, SECRET)?, key: secret(all, KEY)? },
         plan,
         memory: memory.transpose()?,
     })
 }
 
 /// `s3://bucket/path/NAMESPACE/CLUSTER?at=…`: the folder that a cluster has in its store, and an instant.
-fn origin(all: &BTreeMap<String, String>, text: &str, kept: Option<&Kept>) -> Result<Origin, Refusal> {
+fn origin(all: &BTreeMap<String, String>, text: &str, kept: Option<&BackupPolicy>) -> Result<Origin, Refusal> {
     let wanted = "specify the backup repository, the cluster's name in it and optionally a point in time (default: latest): \
         s3://bucket/path/NAMESPACE/shop?at=2026-11-21T10:00:00Z";
     let (folder, query) = text.split_once('?').unwrap_or((text, ""));
@@ -181,7 +181,7 @@ fn origin(all: &BTreeMap<String, String>, text: &str, kept: Option<&Kept>) -> Re
     let wish = which.into_iter().chain(wish).collect();
     // The cluster's own keys open an earlier life of its own, too.
     let own = kept.map(|kept| &kept.place);
-    let place = Place {
+    let place = BackupRepository {
         url: url.to_owned(),
         secret: secret(all, FROM_SECRET)?.or_else(|| own?.secret.clone()),
         key: secret(all, FROM_KEY)?.or_else(|| own?.key.clone()),
@@ -260,9 +260,9 @@ impl Backups {
     }
 }
 
-// === impl Place ===
+// === impl BackupRepository ===
 
-impl Place {
+impl BackupRepository {
     pub(crate) fn is_directory(&self) -> bool {
         self.url.starts_with("file://")
     }

@@ -18,7 +18,7 @@ use super::data::{self, DataVolume};
 use super::images::{KnownImage, Reference, Variables};
 use super::refusal::Refusal;
 use super::user::AgentUser;
-use super::variables::{self, Given};
+use super::variables::{self, InheritedVariables};
 use super::{move_in, older, rules};
 use crate::names::{self, ClusterName};
 
@@ -96,7 +96,7 @@ pub struct Facts {
     /// The image by whose programs the data are served until they are upgraded.
     pub(crate) older: Option<String>,
     /// What the image's variables say.
-    pub(crate) given: Given,
+    pub(crate) given: InheritedVariables,
     /// For people; nothing fails.
     pub warnings: Vec<String>,
 }
@@ -307,7 +307,13 @@ const CONFIGURATION: &[&str] = &[
     "/bitnami/postgresql/conf",
 ];
 
-fn warnings(container: &Container, spec: &PodSpec, engine: EngineKind, unknown: &[String], given: &Given) -> Vec<String> {
+fn warnings(
+    container: &Container,
+    spec: &PodSpec,
+    engine: EngineKind,
+    unknown: &[String],
+    given: &InheritedVariables,
+) -> Vec<String> {
     let mut warnings = given.warnings.clone();
     for name in unknown {
         warnings.push(format!("the annotation {name} is unknown to Regent"));

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::variables::Given;
+use super::variables::InheritedVariables;
 
 /// Names the Secret, with the keys `from`, `login`, `password` and, if people want them, `ca.crt`, `closed-by-hand` and `logical`.
 pub(crate) const SECRET: &str = "regent.dev/move-in-secret";
@@ -14,7 +14,7 @@ pub(crate) const VOLUME: &str = "regent-move-in";
 const FOLDER: &str = "/etc/regent/move-in";
 
 /// Tells the agent where it is, and who the first member is.
-pub(crate) fn give(given: &mut Given, secret: Option<&str>, first_id: Option<u32>) {
+pub(crate) fn give(given: &mut InheritedVariables, secret: Option<&str>, first_id: Option<u32>) {
     if secret.is_some() {
         given.env.push(json!({ "name": "REGENT_MOVE_IN", "value": FOLDER }));
         given.mounts.push(json!({ "name": VOLUME, "mountPath": FOLDER, "readOnly": true }));

@@ -4,7 +4,7 @@ use regent_core::EngineKind;
 use serde_json::{Value, json};
 
 use super::refusal::Refusal;
-use super::variables::Given;
+use super::variables::InheritedVariables;
 
 /// Names the Secret, with the keys `pg_hba.conf` and `pg_ident.conf`.
 pub(crate) const SECRET: &str = "regent.dev/client-rules-secret";
@@ -14,7 +14,7 @@ pub(crate) const VOLUME: &str = "regent-client-rules";
 pub(crate) const FOLDER: &str = "/etc/regent/client-rules";
 
 /// Tells the agent where the rules are.
-pub(crate) fn give(given: &mut Given, engine: EngineKind, secret: Option<&str>) -> Result<(), Refusal> {
+pub(crate) fn give(given: &mut InheritedVariables, engine: EngineKind, secret: Option<&str>) -> Result<(), Refusal> {
     let Some(secret) = secret else { return Ok(()) };
     if engine != EngineKind::Postgres {
         let wanted = format!(

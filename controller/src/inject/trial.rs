@@ -7,9 +7,9 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
 use super::agent::{AGENT, BIN, FOLDER, HOME, INSTALL, SECRET, STATE};
-use super::beside::{PASSWORDS, REGENT, SAME, SOCKET, both, instead, passwords, seen, set};
 use super::facts::Facts;
 use super::older;
+use super::sidecars::{PASSWORDS, REGENT, SAME, SOCKET, both, instead, passwords, seen, set};
 use crate::names;
 
 /// Puts the agent's folder of the other cluster aside.

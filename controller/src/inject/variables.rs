@@ -7,7 +7,7 @@ use super::images::Variables;
 
 /// What the agent is given of the user's variables.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Given {
+pub(crate) struct InheritedVariables {
     /// Entries of the agent's `env`.
     pub(crate) env: Vec<Value>,
     /// Mounts that files among them need, read-only.
@@ -50,8 +50,8 @@ const SETTINGS: &str = "use the annotation regent.dev/server-settings";
 const ROOT: &str = "a root account exists only if its password is set";
 
 /// Takes over what `container` has.
-pub(crate) fn given(container: &Container, variables: &Variables) -> Given {
-    let mut given = Given::default();
+pub(crate) fn given(container: &Container, variables: &Variables) -> InheritedVariables {
+    let mut given = InheritedVariables::default();
     let wanted = [
         ("REGENT_APP_USER", variables.user),
         ("REGENT_APP_PASSWORD", variables.password),
@@ -88,9 +88,9 @@ fn mounts(container: &Container) -> impl Iterator<Item = &VolumeMount> {
     container.volume_mounts.iter().flatten()
 }
 
-// === impl Given ===
+// === impl InheritedVariables ===
 
-impl Given {
+impl InheritedVariables {
     fn take(&mut self, container: &Container, ours: &str, theirs: &[&str]) {
         for name in theirs {
             if let Some(entry) = variable(container, name) {

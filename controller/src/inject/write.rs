@@ -6,12 +6,12 @@ use serde_json::{Map, Value, json};
 
 use super::agent;
 use super::annotations::SlicePort;
-use super::beside;
 use super::facts::Facts;
 use super::older;
 use super::options::Options;
 use super::refusal::Refusal;
 use super::resources;
+use super::sidecars;
 use super::user::AgentUser;
 use super::{move_in, rules};
 use crate::names;
@@ -34,12 +34,12 @@ pub(crate) fn check_names(spec: &PodSpec) -> Result<(), Refusal> {
     let taken = |what, name: &str| Refusal::NameTaken { what, name: name.to_owned() };
     let ours = [agent::AGENT, agent::INSTALL, agent::FOLDER, agent::HOME];
     for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
-        if ours.iter().chain(&beside::CONTAINERS).any(|name| *name == container.name) {
+        if ours.iter().chain(&sidecars::CONTAINERS).any(|name| *name == container.name) {
             return Err(taken("container", &container.name));
         }
     }
     let ours = [agent::BIN, agent::RUN, agent::DOOR, agent::SECRET, agent::TOKEN, agent::PASSWD, rules::VOLUME, move_in::VOLUME];
-    match spec.volumes.iter().flatten().find(|volume| ours.iter().chain(&beside::VOLUMES).any(|name| *name == volume.name)) {
+    match spec.volumes.iter().flatten().find(|volume| ours.iter().chain(&sidecars::VOLUMES).any(|name| *name == volume.name)) {
         Some(volume) => Err(taken("volume", &volume.name)),
         None => Ok(()),
     }
@@ -85,9 +85,9 @@ pub(crate) fn write(pod: &mut Value, facts: &Facts, spec: &PodSpec, options: &Op
     database(&mut written["containers"][facts.container], facts, spec.automount_service_account_token == Some(true));
     let first = list(written, "initContainers");
     prepare(first, agent::install(facts, options, own_raft), facts, own_raft);
-    first.push(agent::agent(facts, options, &agent::Surroundings { subdomain, grace_seconds }, own_raft));
+    first.push(agent::agent(facts, options, &agent::PodContext { subdomain, grace_seconds }, own_raft));
     older::show(written, facts);
-    beside::add(written, facts);
+    sidecars::add(written, facts);
     older::add(written, facts);
 }
 

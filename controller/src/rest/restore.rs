@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::answer::database;
 use super::problem::Problem;
-use super::route::{self, Place};
+use super::route::{self, NamespacedName};
 use super::upstream::{Kind, Upstream};
 use crate::database::backup::Backup;
 use crate::database::kind::Engine;
@@ -19,7 +19,7 @@ const SAME: [&str; 11] =
     ["engine", "image", "members", "storage", "storageLimit", "storageClass", "cpu", "memory", "durability", "settings", "pod"];
 
 /// `body` names the new one, and may say `at` and any field of a Database.
-pub(super) async fn restore(upstream: &Upstream, old: &Place, mut body: Map<String, Value>) -> Result<Reply, Problem> {
+pub(super) async fn restore(upstream: &Upstream, old: &NamespacedName, mut body: Map<String, Value>) -> Result<Reply, Problem> {
     let new = route::place_in(&mut body, Some(&old.namespace))?;
     let at = body.remove("at").map(|at| instant(&at)).transpose()?;
     let found = upstream.get(Kind::Database, old).await?;
@@ -32,10 +32,10 @@ pub(super) async fn restore(upstream: &Upstream, old: &Place, mut body: Map<Stri
         // The keys of the store go along, read and written as the caller.
         for field in ["secret", "keySecret"] {
             let Some(name) = spec["from"][field].as_str() else { continue };
-            let source = Place { name: route::object_name(name)?, ..old.clone() };
+            let source = NamespacedName { name: route::object_name(name)?, ..old.clone() };
             let name = format!("{}-from{}", new.name, if field == "secret" { "" } else { "-key" });
             keys.push((
-                Place { namespace: new.namespace.clone(), name: name.clone() },
+                NamespacedName { namespace: new.namespace.clone(), name: name.clone() },
                 upstream.get(Kind::Secret, &source).await?["data"].take(),
             ));
             spec["from"][field] = json!(name);
@@ -57,7 +57,7 @@ fn instant(text: &Value) -> Result<Timestamp, Problem> {
     text.as_str().and_then(|text| text.parse().ok()).ok_or_else(wrong)
 }
 
-fn fields(found: &Value, old: &Place, new: &Place, at: Option<Timestamp>) -> Result<Value, Problem> {
+fn fields(found: &Value, old: &NamespacedName, new: &NamespacedName, at: Option<Timestamp>) -> Result<Value, Problem> {
     // The status knows the installation's, too.
     let told = [&found["status"]["backup"], &found["spec"]["backup"]].into_iter().find(|told| !told.is_null());
     let told = told.cloned().unwrap_or_default();
@@ -117,7 +117,7 @@ fn date_back(spec: &mut Value, old: &str, backups: &[Backup], at: Option<Timesta
 }
 
 /// Makes the new database's own copy of a Secret.
-async fn give(upstream: &Upstream, place: &Place, data: Value, owner: &Value) -> Result<(), Problem> {
+async fn give(upstream: &Upstream, place: &NamespacedName, data: Value, owner: &Value) -> Result<(), Problem> {
     let owner = json!({
         "apiVersion": "regent.dev/v1alpha1", "kind": "Database", "name": owner["metadata"]["name"], "uid": owner["metadata"]["uid"],
     });
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn a_copy_is_as_the_old_one_was_and_begins_with_its_backup() {
-        let place = |namespace: &str, name: &str| Place { namespace: namespace.to_owned(), name: name.to_owned() };
+        let place = |namespace: &str, name: &str| NamespacedName { namespace: namespace.to_owned(), name: name.to_owned() };
         let old = json!({
             "spec": { "engine": "mysql", "members": 3, "storage": "10Gi", "protected": true, "backup": { "store": "s3://b/p/", "secret": "keys" } },
             "status": { "version": "8.4", "storage": "13Gi" },

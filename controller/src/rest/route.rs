@@ -9,7 +9,7 @@ use crate::names::ClusterName;
 
 /// An object of a namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct NamespacedName {
     pub(super) namespace: String,
     pub(super) name: String,
 }
@@ -21,17 +21,17 @@ pub(super) enum Ask {
     List,
     Make,
     Events,
-    Show(Place),
-    Change(Place),
-    Remove(Place),
-    Connection(Place),
-    Backups(Place),
-    Save(Place),
-    Restore(Place),
-    HandOver(Place),
-    BringBack(Place),
-    Upgrade(Place),
-    Renew(Place),
+    Show(NamespacedName),
+    Change(NamespacedName),
+    Remove(NamespacedName),
+    Connection(NamespacedName),
+    Backups(NamespacedName),
+    Save(NamespacedName),
+    Restore(NamespacedName),
+    HandOver(NamespacedName),
+    BringBack(NamespacedName),
+    Upgrade(NamespacedName),
+    Renew(NamespacedName),
 }
 
 /// The longest name of a namespace.
@@ -40,8 +40,9 @@ const LABEL_MAX: usize = 63;
 /// Finds it.
 pub(super) fn find(method: &Method, path: &str) -> Result<Ask, Problem> {
     let parts: Vec<&str> = path.trim_end_matches('/').split('/').skip(1).collect();
-    let place =
-        |namespace: &str, name: &str| Ok::<_, Problem>(Place { namespace: self::namespace(namespace)?, name: self::name(name)? });
+    let place = |namespace: &str, name: &str| {
+        Ok::<_, Problem>(NamespacedName { namespace: self::namespace(namespace)?, name: self::name(name)? })
+    };
     let one_of = |all: &[(&Method, Ask)], methods: &'static str| {
         let found = all.iter().find(|(known, _)| *known == method);
         found.map(|(_, ask)| ask.clone()).ok_or_else(|| Problem::not_allowed(methods))
@@ -112,7 +113,7 @@ pub(super) fn namespace(text: &str) -> Result<String, Problem> {
 }
 
 /// Takes name and namespace out of a body; what is left are the fields of a Database.
-pub(super) fn place_in(body: &mut Map<String, Value>, default: Option<&str>) -> Result<Place, Problem> {
+pub(super) fn place_in(body: &mut Map<String, Value>, default: Option<&str>) -> Result<NamespacedName, Problem> {
     let mut text = |field: &str| body.remove(field).and_then(|value| value.as_str().map(str::to_owned));
     let (given, named) = (text("namespace").or_else(|| default.map(str::to_owned)), text("name"));
     let missing = |field: &str| {
@@ -124,7 +125,7 @@ pub(super) fn place_in(body: &mut Map<String, Value>, default: Option<&str>) -> 
         )
     };
     let (given, named) = (given.ok_or_else(|| missing("namespace"))?, named.ok_or_else(|| missing("name"))?);
-    Ok(Place { namespace: namespace(&given)?, name: name(&named)? })
+    Ok(NamespacedName { namespace: namespace(&given)?, name: name(&named)? })
 }
 
 /// The query, decoded. Of a name that comes twice the last one counts.
@@ -140,7 +141,7 @@ mod tests {
 
     #[test]
     fn nothing_but_a_name_gets_into_a_path() {
-        let shop = || Place { namespace: "prod".to_owned(), name: "shop".to_owned() };
+        let shop = || NamespacedName { namespace: "prod".to_owned(), name: "shop".to_owned() };
         assert_eq!(find(&Method::GET, "/api/v1/databases/prod/shop/"), Ok(Ask::Show(shop())));
         assert_eq!(find(&Method::POST, "/api/v1/databases/prod/shop/switchover"), Ok(Ask::HandOver(shop())));
         for (path, status) in [

@@ -8,7 +8,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value, json};
 
 use super::problem::Problem;
-use super::route::{self, Place};
+use super::route::{self, NamespacedName};
 use crate::client::{ApiError, call};
 
 /// Databases in one answer, where nobody says how many.
@@ -66,7 +66,7 @@ impl Upstream {
         Self { client, token }
     }
 
-    pub(super) async fn get(&self, kind: Kind, place: &Place) -> Result<Value, Problem> {
+    pub(super) async fn get(&self, kind: Kind, place: &NamespacedName) -> Result<Value, Problem> {
         self.ask(Method::GET, format!("{}/{}", kind.path(Some(&place.namespace)), place.name), None).await
     }
 
@@ -99,7 +99,7 @@ impl Upstream {
     }
 
     /// `body` is all but kind and name. Fields that the kind does not have are refused.
-    pub(super) async fn create(&self, kind: Kind, place: &Place, mut body: Value) -> Result<Value, Problem> {
+    pub(super) async fn create(&self, kind: Kind, place: &NamespacedName, mut body: Value) -> Result<Value, Problem> {
         body["apiVersion"] = json!(kind.version());
         body["kind"] = json!(kind.as_str());
         let owners = body["metadata"]["ownerReferences"].take();
@@ -108,13 +108,13 @@ impl Upstream {
         self.ask(Method::POST, path, Some(("application/json", &body))).await
     }
 
-    pub(super) async fn patch(&self, kind: Kind, place: &Place, patch: &Value) -> Result<Value, Problem> {
+    pub(super) async fn patch(&self, kind: Kind, place: &NamespacedName, patch: &Value) -> Result<Value, Problem> {
         let options = "fieldValidation=Strict&fieldManager=regent-rest";
         let path = format!("{}/{}?{options}", kind.path(Some(&place.namespace)), place.name);
         self.ask(Method::PATCH, path, Some(("application/merge-patch+json", patch))).await
     }
 
-    pub(super) async fn delete(&self, kind: Kind, place: &Place) -> Result<Value, Problem> {
+    pub(super) async fn delete(&self, kind: Kind, place: &NamespacedName) -> Result<Value, Problem> {
         self.ask(Method::DELETE, format!("{}/{}", kind.path(Some(&place.namespace)), place.name), None).await
     }
 

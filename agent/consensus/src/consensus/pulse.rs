@@ -4,7 +4,7 @@
 //! hears its leader, that adds no safety and causes half of all wake-ups. So it runs only while an election may be due.
 //!
 //! ```text
-//!   leader      heartbeats from here, as [`Rhythm`] says                                              ticker off
+//!   leader      heartbeats from here, as [`HeartbeatSchedule`] says                                   ticker off
 //!   follower    hears its leader: no election is due for as long as the shortest time-out             ticker off
 //!               silence ─► ticker on, until a leader is heard again
 //! ```
@@ -16,13 +16,13 @@ use openraft::{Instant as _, ServerState};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::rhythm::Rhythm;
+use super::heartbeat::HeartbeatSchedule;
 use crate::raft::{Metrics, Raft};
 
 /// Runs until Raft ends.
 pub(super) struct Pulse {
     pub(super) raft: Raft,
-    pub(super) rhythm: Rhythm,
+    pub(super) rhythm: HeartbeatSchedule,
     /// A silence that is too short for an election.
     pub(super) quiet: Duration,
     /// When a leader was heard last.

@@ -20,7 +20,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::connection::{Answer, Connection, Failed, Idle};
 use super::socket;
-use super::{Book, CallError, Class, TIMEOUT_HEADER};
+use super::{AddressBook, CallError, Class, TIMEOUT_HEADER};
 use crate::tls::{PeerName, Tls};
 
 /// Exchanges under way at once; the next waits, within its deadline.
@@ -39,7 +39,7 @@ pub(crate) struct Link {
     to: MemberId,
     class: Class,
     tls: Tls,
-    book: Arc<Book>,
+    book: Arc<AddressBook>,
     dead_after: Duration,
     idle: Mutex<Vec<Idle<Stream>>>,
     slots: Semaphore,
@@ -50,7 +50,14 @@ pub(crate) struct Link {
 // === impl Link ===
 
 impl Link {
-    pub(super) fn new(to: MemberId, class: Class, tls: Tls, book: Arc<Book>, dead_after: Duration, ended: Arc<Notify>) -> Self {
+    pub(super) fn new(
+        to: MemberId,
+        class: Class,
+        tls: Tls,
+        book: Arc<AddressBook>,
+        dead_after: Duration,
+        ended: Arc<Notify>,
+    ) -> Self {
         Self { to, class, tls, book, dead_after, idle: Mutex::default(), slots: Semaphore::new(PARALLEL), ended }
     }
 

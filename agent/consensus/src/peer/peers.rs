@@ -14,14 +14,14 @@ use tokio::sync::Notify;
 use super::connection::Answer;
 use super::donation::Donation;
 use super::link::Link;
-use super::{Book, CallError, Class};
+use super::{AddressBook, CallError, Class};
 use crate::tls::Tls;
 
 /// All peers.
 pub(crate) struct Peers {
     pub(super) own: MemberId,
     tls: Tls,
-    book: Arc<Book>,
+    book: Arc<AddressBook>,
     dead_after: Duration,
     links: Mutex<BTreeMap<(MemberId, Class), Arc<Link>>>,
     /// A connection has ended, or a member has another address.
@@ -31,12 +31,12 @@ pub(crate) struct Peers {
 // === impl Peers ===
 
 impl Peers {
-    pub(crate) fn new(own: MemberId, tls: Tls, book: Arc<Book>, dead_after: Duration) -> Self {
+    pub(crate) fn new(own: MemberId, tls: Tls, book: Arc<AddressBook>, dead_after: Duration) -> Self {
         Self { own, tls, book, dead_after, links: Mutex::default(), changed: Arc::default() }
     }
 
     /// Where members are.
-    pub(crate) fn book(&self) -> &Book {
+    pub(crate) fn book(&self) -> &AddressBook {
         &self.book
     }
 

@@ -39,7 +39,7 @@ pub(crate) struct Machine {
     membership: StoredMembership,
     state: Arc<ClusterState>,
     agreed: watch::Sender<Agreed>,
-    snapshot: Arc<Mutex<Option<Kept>>>,
+    snapshot: Arc<Mutex<Option<StoredSnapshot>>>,
 }
 
 /// Makes a snapshot of the state at one instant.
@@ -47,12 +47,12 @@ pub(crate) struct Builder {
     disk: Arc<Disk>,
     meta: SnapshotMeta,
     state: Arc<ClusterState>,
-    snapshot: Arc<Mutex<Option<Kept>>>,
+    snapshot: Arc<Mutex<Option<StoredSnapshot>>>,
 }
 
 /// A snapshot as it is stored.
 #[derive(Clone, Serialize, Deserialize)]
-struct Kept {
+struct StoredSnapshot {
     meta: SnapshotMeta,
     /// The state, as JSON text.
     data: String,
@@ -135,7 +135,7 @@ impl RaftStateMachine<Types> for Machine {
         let data = String::from_utf8(snapshot).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         let state = serde_json::from_str(&data)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("decode a snapshot: {error}")))?;
-        let kept = Kept { meta: meta.clone(), data };
+        let kept = StoredSnapshot { meta: meta.clone(), data };
         keep(&self.disk, &self.snapshot, kept).await?;
         self.state = Arc::new(state);
         self.applied = meta.last_log_id;
@@ -158,13 +158,13 @@ impl RaftSnapshotBuilder<Types> for Builder {
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, Vec<u8>>> {
         let data = serde_json::to_string(&*self.state).map_err(io::Error::other)?;
         let snapshot = Snapshot { meta: self.meta.clone(), snapshot: data.clone().into_bytes() };
-        keep(&self.disk, &self.snapshot, Kept { meta: self.meta.clone(), data }).await?;
+        keep(&self.disk, &self.snapshot, StoredSnapshot { meta: self.meta.clone(), data }).await?;
         Ok(snapshot)
     }
 }
 
 /// Keeps a snapshot, unless a newer one was kept meanwhile.
-async fn keep(disk: &Disk, slot: &Mutex<Option<Kept>>, kept: Kept) -> io::Result<()> {
+async fn keep(disk: &Disk, slot: &Mutex<Option<StoredSnapshot>>, kept: StoredSnapshot) -> io::Result<()> {
     let bytes = encode(&kept)?;
     let mut slot = slot.lock().await;
     if slot.as_ref().is_some_and(|other| other.meta.last_log_id > kept.meta.last_log_id) {

@@ -24,7 +24,7 @@ use super::disk::Change;
 use super::{Disk, DiskError, LogStore, Machine};
 use crate::consensus::options::Timings;
 use crate::peer::network::Factory;
-use crate::peer::{Book, Peers};
+use crate::peer::{AddressBook, Peers};
 use crate::raft::{Entry, LogId, Raft, Types};
 use crate::tls::{Tls, certs};
 
@@ -178,7 +178,7 @@ async fn a_failed_write_ends_raft_for_good() {
     certs::create(dir.path(), "shop", &[(1, String::new())]).unwrap();
     let files = certs::files(dir.path(), MemberId(1));
     let tls = Tls::load(&files.ca, &files.cert, &files.key).unwrap();
-    let peers = Arc::new(Peers::new(MemberId(1), tls, Arc::new(Book::default()), Duration::from_secs(1)));
+    let peers = Arc::new(Peers::new(MemberId(1), tls, Arc::new(AddressBook::default()), Duration::from_secs(1)));
     let timings = Timings { heartbeat_ms: 20, election_min_ms: 60, election_max_ms: 120 };
     let config = Arc::new(timings.config("shop").validate().unwrap());
     let factory = Factory { peers, append_timeout: Duration::from_secs(1) };

@@ -82,7 +82,10 @@ impl Daemon {
             }
             Ask::Listen => self.running().map(|server| Some(Done::Said { words: server.tail.text() })),
             Ask::Crowd => self.running().map(|server| {
-                Some(Done::Crowd { is_there: crate::crowd::is_there(server.pid), idle_mark: crate::crowd::idle_mark(server.pid) })
+                Some(Done::Crowd {
+                    is_there: crate::cpu_saturation::is_there(server.pid),
+                    idle_mark: crate::cpu_saturation::idle_mark(server.pid),
+                })
             }),
             Ask::Exit => self.exit(ticket),
         }

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, ListParams};
 use serde_json::{Value, json};
 
-use super::{Hands, words};
+use super::{StepContext, words};
 use crate::client::{ApiError, call};
 use crate::cluster::agents::AgentError;
 use crate::cluster::api::Objects;
@@ -17,9 +17,9 @@ use crate::inject::trial;
 const UNKNOWN: &str = "this Kubernetes cluster has no VolumeSnapshots: install the snapshot-controller and a CSI driver that \
     supports them, or set `method: copy`";
 
-// === impl Hands ===
+// === impl StepContext ===
 
-impl Hands<'_> {
+impl StepContext<'_> {
     /// Without its owner a snapshot would outlive its Backup.
     pub(super) async fn adopt_snapshot(&self, backup: &str, uid: &str) -> Result<(), ApiError> {
         let objects = Objects::new(self.client.clone(), self.namespace);

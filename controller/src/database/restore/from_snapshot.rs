@@ -32,7 +32,7 @@ const SURELY: SignedDuration = SignedDuration::from_secs(20);
 
 /// What it says.
 #[derive(Serialize, Deserialize)]
-struct Begins {
+struct SnapshotOrigin {
     /// The Database that it was made for.
     database: String,
     /// What stands in the pod template.
@@ -106,7 +106,7 @@ pub(crate) fn add(found: &mut Found, log: Found) {
 pub(crate) fn first(new: &Database, found: &Found, snapshot: &str) -> Object {
     let name = name_of_first(new);
     let database = new.uid().unwrap_or_default();
-    let begins = json!(Begins { database, place: found.place.clone(), version: found.version.clone() });
+    let begins = json!(SnapshotOrigin { database, place: found.place.clone(), version: found.version.clone() });
     let body = json!({
         "apiVersion": Kind::PersistentVolumeClaim.api_version(), "kind": Kind::PersistentVolumeClaim.as_str(),
         "metadata": {
@@ -122,7 +122,7 @@ pub(crate) fn first(new: &Database, found: &Found, snapshot: &str) -> Object {
 pub(crate) fn begun(new: &Database, claims: &[PersistentVolumeClaim]) -> Option<Found> {
     let name = name_of_first(new);
     let first = claims.iter().find(|claim| claim.name_any() == name)?;
-    let begins: Begins = serde_json::from_str(first.annotations().get(BEGINS)?).ok()?;
+    let begins: SnapshotOrigin = serde_json::from_str(first.annotations().get(BEGINS)?).ok()?;
     let storage = size::written(Claim::of(first, &new.name_any())?.wanted);
     let is_own = new.uid().is_some_and(|own| own == begins.database);
     is_own.then(|| Found { place: begins.place, version: begins.version, storage, begun: true, ..Found::default() })

@@ -15,7 +15,7 @@ use super::{Change, UPGRADE, before, last_of, word};
 use crate::database::kind::{Database, Engine, Upgrade};
 use crate::database::observed::ObservedState;
 use crate::database::plan::{Step, copies_of, name, server};
-use crate::database::rollout::{Course, data_version, is_between, refused, same_series, waits};
+use crate::database::rollout::{RolloutPlan, data_version, is_between, refused, same_series, waits};
 use crate::database::{restore, scale};
 
 /// Reason: a member works on the data.
@@ -34,7 +34,7 @@ struct Stage {
 }
 
 /// How the data of `database` come to another major version.
-pub(in crate::database) fn course(database: &Database, seen: &ObservedState, change: Change<'_>, now: &str) -> Course {
+pub(in crate::database) fn course(database: &Database, seen: &ObservedState, change: Change<'_>, now: &str) -> RolloutPlan {
     let Change { tag, has, wanted } = change;
     if database.saves().is_none() {
         let words = format!(
@@ -51,7 +51,7 @@ pub(in crate::database) fn course(database: &Database, seen: &ObservedState, cha
     });
     let stage = stage(database, seen, change, &mut upgrade, now);
     let tag = if stage.is_tried { wanted } else { upgrade.from.as_str() };
-    let mut course = Course::stay(tag.to_owned(), stage.why.clone());
+    let mut course = RolloutPlan::stay(tag.to_owned(), stage.why.clone());
     if stage.is_tried {
         course.least = scale::pods(database, seen) - 1;
     }
@@ -63,7 +63,7 @@ pub(in crate::database) fn course(database: &Database, seen: &ObservedState, cha
 }
 
 /// Servers of `wanted` can serve the data that count: all get them.
-pub(in crate::database) fn lands(database: &Database, seen: &ObservedState, wanted: String) -> Course {
+pub(in crate::database) fn lands(database: &Database, seen: &ObservedState, wanted: String) -> RolloutPlan {
     let last = last_of(database, seen);
     let known = database.status.as_ref().and_then(|status| status.upgrade.clone());
     let has_both = seen.set.as_ref().is_some_and(|set| set.older.is_some());
@@ -75,13 +75,13 @@ pub(in crate::database) fn lands(database: &Database, seen: &ObservedState, want
     if let Some((set, doing)) = seen.set.as_ref().zip(doing) {
         // Its pod alone has the data that may count in a moment, and the others serve if they do not.
         let words = format!("{last}: {doing}. {} cancels the upgrade", restore::next(database, "undo"));
-        return Course { least: set.partition, told: known, ..Course::stay(set.version.clone(), (UPGRADING, words)) };
+        return RolloutPlan { least: set.partition, told: known, ..RolloutPlan::stay(set.version.clone(), (UPGRADING, words)) };
     }
     let is_alone = seen.view.as_ref().is_some_and(|view| server(view) == Some(last.as_str()) && copies_of(view).count() == 1);
     if let Some(set) = seen.set.as_ref().filter(|_| is_alone && scale::pods(database, seen) > 1 && is_between(database, seen)) {
         // The data were taken back, and nobody would serve them while that pod is replaced.
         let words = format!("the rollout of {wanted} starts when a member other than {last} has caught up");
-        return Course { least: set.partition, ..Course::stay(set.version.clone(), ("UpgradeWaits", words)) };
+        return RolloutPlan { least: set.partition, ..RolloutPlan::stay(set.version.clone(), ("UpgradeWaits", words)) };
     }
     let told = known.filter(|known| has_both && same_series(database, &known.to, &wanted)).map(|known| {
         let (name, Upgrade { from, to, .. }) = (name(database), &known);
@@ -93,7 +93,7 @@ pub(in crate::database) fn lands(database: &Database, seen: &ObservedState, want
         );
         Upgrade { says, failed: String::new(), ..known }
     });
-    Course { told, ..Course::plain(wanted) }
+    RolloutPlan { told, ..RolloutPlan::plain(wanted) }
 }
 
 /// Whether `pod` has the appointed member, and nothing keeps pods from running.

@@ -22,8 +22,8 @@ use super::members::{Leaving, Role, View};
 use super::objects::{Kind, Seen};
 use super::reconciler::Reconciler;
 use super::standing::{Standing, standing};
-use super::strangers;
 use super::trust::Trust;
+use super::unjoined;
 use super::way;
 use crate::client::{ApiError, call};
 use crate::events::Note;
@@ -85,7 +85,7 @@ impl Reconciler {
             self.doubts.end(&blueprint.owner.uid);
         }
         if led || self.doubts.lasts(&blueprint.owner.uid, Instant::now()) {
-            notes.extend(strangers::note(&pods, view.as_ref(), Timestamp::now()));
+            notes.extend(unjoined::note(&pods, view.as_ref(), Timestamp::now()));
         }
         let shrinks = match &view {
             Some(view) => {

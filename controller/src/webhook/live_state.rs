@@ -10,21 +10,21 @@ use serde_json::Value;
 
 use crate::client::{ApiError, call};
 use crate::cluster::api::Objects;
-use crate::cluster::ground;
 use crate::cluster::objects::{Kind, is_claimed};
+use crate::cluster::preflight;
 use crate::inject::review::{cluster_of, joins, renames};
 use crate::inject::{Refusal, runs_with, runs_without};
 use crate::names::{self, ClusterName};
 
 /// A review's StatefulSet among its pods and objects.
-pub(super) struct Surroundings<'a> {
+pub(super) struct LiveState<'a> {
     request: &'a Value,
     client: &'a Client,
 }
 
-// === impl Surroundings ===
+// === impl LiveState ===
 
-impl<'a> Surroundings<'a> {
+impl<'a> LiveState<'a> {
     pub(super) fn of(request: &'a Value, client: &'a Client) -> Self {
         Self { request, client }
     }
@@ -52,7 +52,7 @@ impl<'a> Surroundings<'a> {
         if joins(self.request) {
             // A pod that runs would be ended for one that waits for good.
             let Ok(set) = serde_json::from_value::<StatefulSet>(set.clone()) else { return Ok(None) };
-            return Ok(ground::obstacle(self.client, &set).await?.map(|obstacle| obstacle.to_string()));
+            return Ok(preflight::obstacle(self.client, &set).await?.map(|obstacle| obstacle.to_string()));
         }
         match renames(self.request) {
             Some((from, to)) if self.has_cluster().await? && self.owns_name().await? => {
@@ -65,7 +65,7 @@ impl<'a> Surroundings<'a> {
     /// Whether the name that its cluster had was its own: whoever took another's name is told to change it.
     async fn owns_name(&self) -> Result<bool, ApiError> {
         let Ok(old) = serde_json::from_value::<StatefulSet>(self.request["oldObject"].clone()) else { return Ok(false) };
-        ground::obstacle(self.client, &old).await.map(|obstacle| obstacle.is_none())
+        preflight::obstacle(self.client, &old).await.map(|obstacle| obstacle.is_none())
     }
 
     /// Whether the StatefulSet, as it was, has members that run. Those of a cluster that nobody has founded have nothing to lose.

@@ -47,7 +47,7 @@ pub enum Speaks {
 
 /// What a client with a server has said so far.
 #[derive(Debug)]
-pub(crate) struct Stranger {
+pub(crate) struct PendingLogin {
     /// A client that asks for TLS and says nothing more has sent so many bytes.
     asks: usize,
     said: AtomicUsize,
@@ -55,9 +55,9 @@ pub(crate) struct Stranger {
     known: AtomicBool,
 }
 
-// === impl Stranger ===
+// === impl PendingLogin ===
 
-impl Stranger {
+impl PendingLogin {
     pub(crate) fn new(speaks: Speaks) -> Self {
         let asks = match speaks {
             Speaks::Server => 36,
@@ -80,7 +80,7 @@ impl Stranger {
         enough
     }
 
-    /// Ready once it has said enough. Nobody is woken by that: poll it after what calls [`Stranger::has_said`], in the same task.
+    /// Ready once it has said enough. Nobody is woken by that: poll it after what calls [`PendingLogin::has_said`], in the same task.
     pub(crate) async fn is_known(&self) {
         poll_fn(|_| if self.known.load(Ordering::Relaxed) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
@@ -185,7 +185,7 @@ mod tests {
     #[test]
     fn a_question_for_tls_alone_is_no_introduction() {
         for (speaks, asks) in [(Speaks::Server, 36), (Speaks::Client, 8)] {
-            let stranger = Stranger::new(speaks);
+            let stranger = PendingLogin::new(speaks);
             assert!(!stranger.has_said(asks - 1) && !stranger.has_said(1) && stranger.has_said(1));
         }
     }

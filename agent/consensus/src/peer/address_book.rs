@@ -12,23 +12,23 @@ const LOOKUP_MAX: Duration = Duration::from_millis(300);
 
 /// Addresses by member, with the last that each name resolved to: an outage of the name server must not stop an election.
 #[derive(Default)]
-pub(crate) struct Book {
-    places: Mutex<BTreeMap<MemberId, Place>>,
+pub(crate) struct AddressBook {
+    places: Mutex<BTreeMap<MemberId, MemberAddress>>,
 }
 
 #[derive(Clone)]
-struct Place {
+struct MemberAddress {
     address: String,
     resolved: Option<SocketAddr>,
 }
 
-// === impl Book ===
+// === impl AddressBook ===
 
-impl Book {
+impl AddressBook {
     /// Notes an address, unless it is known already.
     pub(crate) fn learn(&self, member: MemberId, address: &str) {
         if !address.is_empty() {
-            self.places().entry(member).or_insert_with(|| Place { address: address.to_owned(), resolved: None });
+            self.places().entry(member).or_insert_with(|| MemberAddress { address: address.to_owned(), resolved: None });
         }
     }
 
@@ -38,7 +38,7 @@ impl Book {
         if address.is_empty() || places.get(&member).is_some_and(|place| place.address == address) {
             return false;
         }
-        places.insert(member, Place { address: address.to_owned(), resolved: None });
+        places.insert(member, MemberAddress { address: address.to_owned(), resolved: None });
         true
     }
 
@@ -78,7 +78,7 @@ impl Book {
         Ok(found)
     }
 
-    fn places(&self) -> MutexGuard<'_, BTreeMap<MemberId, Place>> {
+    fn places(&self) -> MutexGuard<'_, BTreeMap<MemberId, MemberAddress>> {
         // Each change is one insertion: a panic elsewhere cannot leave it half done.
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -90,7 +90,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_remembered_address_outlives_a_failed_look_up_until_the_member_has_another_name() {
-        let (book, member) = (Book::default(), MemberId(2));
+        let (book, member) = (AddressBook::default(), MemberId(2));
         // Without a port the look-up fails before any name server is asked.
         book.learn(member, "m2.invalid");
         book.find(member).await.expect_err("it never resolved");

@@ -10,13 +10,13 @@ const MOST: usize = 100;
 
 /// What was told lately.
 #[derive(Debug, Default)]
-pub(crate) struct Restraint {
+pub(crate) struct RateLimiter {
     told: BTreeMap<String, Instant>,
 }
 
-// === impl Restraint ===
+// === impl RateLimiter ===
 
-impl Restraint {
+impl RateLimiter {
     /// Whether `what` may be told at `now`.
     pub(crate) fn allows(&mut self, what: String, now: Instant) -> bool {
         self.told.retain(|_, told| now.saturating_duration_since(*told) < SPAN);
@@ -34,7 +34,7 @@ mod tests {
 
     #[test]
     fn the_same_is_told_once_in_ten_minutes_and_a_flood_of_different_things_ends() {
-        let (mut restraint, now) = (Restraint::default(), Instant::now());
+        let (mut restraint, now) = (RateLimiter::default(), Instant::now());
         assert!(restraint.allows("a".to_owned(), now) && !restraint.allows("a".to_owned(), now + SPAN / 2));
         let told = (0..1000).filter(|number| restraint.allows(number.to_string(), now + SPAN / 2)).count();
         assert_eq!(told, MOST - 1);

@@ -12,11 +12,11 @@ const FORGET: Duration = Duration::from_secs(60);
 
 /// Since when each pod, or a whole StatefulSet, by its uid, has been in doubt.
 #[derive(Debug, Default)]
-pub(super) struct Doubts(Mutex<HashMap<String, Instant>>);
+pub(super) struct GracePeriods(Mutex<HashMap<String, Instant>>);
 
-// === impl Doubts ===
+// === impl GracePeriods ===
 
-impl Doubts {
+impl GracePeriods {
     /// Whether this pod is no replica any more, and not only for a moment.
     pub(super) fn lasts(&self, uid: &str, now: Instant) -> bool {
         let mut doubts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -36,7 +36,7 @@ mod tests {
 
     #[test]
     fn a_replica_that_does_not_receive_for_a_moment_stays_one() {
-        let (doubts, begun) = (Doubts::default(), Instant::now());
+        let (doubts, begun) = (GracePeriods::default(), Instant::now());
         let at = |ms: u64| begun + Duration::from_millis(ms);
         assert!(!doubts.lasts("u1", at(0)) && !doubts.lasts("u1", at(2900)));
         assert!(doubts.lasts("u1", at(3000)));

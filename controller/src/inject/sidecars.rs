@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use super::adoption::Adoption;
 use super::agent;
-use super::backup::{self, Kept, Origin, Place};
+use super::backup::{self, BackupPolicy, BackupRepository, Origin};
 use super::facts::Facts;
 use super::{move_in, older, resources, trial};
 
@@ -110,7 +110,7 @@ fn with_the_servers_memory(mut made: Value, spec: &Value, facts: &Facts) -> Valu
     made
 }
 
-fn archive(spec: &mut Value, facts: &Facts, kept: &Kept) {
+fn archive(spec: &mut Value, facts: &Facts, kept: &BackupPolicy) {
     let mut opened = Opened::of(&kept.place, "backup");
     let mut settings = kept.plan.clone();
     settings["store"] = json!(kept.place.url);
@@ -235,7 +235,7 @@ fn insert(spec: &mut Value, mut container: Value, opened: Opened) {
 }
 
 /// A copy is started and read here, with small caches: so much its server needs.
-fn sized(facts: &Facts, kept: &Kept) -> Value {
+fn sized(facts: &Facts, kept: &BackupPolicy) -> Value {
     let usual = if facts.engine == EngineKind::Postgres { "512Mi" } else { "1Gi" };
     let memory = kept.memory.as_deref().unwrap_or(usual);
     json!({ "requests": { "cpu": "50m", "memory": "128Mi" }, "limits": { "cpu": "1", "memory": memory } })
@@ -250,7 +250,7 @@ fn literal(value: &str) -> String {
 
 impl Opened {
     /// `what` names the mounts of one container.
-    fn of(place: &Place, what: &str) -> Self {
+    fn of(place: &BackupRepository, what: &str) -> Self {
         let mut opened = Self::default();
         opened.options = opened.secret(place.secret.as_ref(), &format!("{what}-secret"));
         opened.key = opened.secret(place.key.as_ref(), &format!("{what}-key")).map(|folder| format!("{folder}/{KEY_FILE}"));

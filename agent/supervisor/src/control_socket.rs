@@ -27,7 +27,7 @@ use crate::account::Account;
 use crate::error::Error;
 use crate::options::Options;
 use crate::outer::DYING;
-use crate::proc_fs::{self, Place};
+use crate::proc_fs::{self, DirectoryId};
 use crate::protocol::Ask;
 
 /// Strangers are told of so often.
@@ -35,7 +35,7 @@ const TELL: Duration = Duration::from_secs(60);
 
 /// Listens for the agent.
 #[derive(Debug)]
-pub(crate) struct Door {
+pub(crate) struct ControlSocket {
     file: UnixListener,
     sealed: Option<UnixListener>,
     pass: Option<Pass>,
@@ -56,7 +56,7 @@ struct Pass {
 
 /// Whoever was let in: he may have to show a pass.
 #[derive(Debug)]
-pub(crate) struct Guest {
+pub(crate) struct AcceptedClient {
     pub(crate) stream: UnixStream,
     pub(crate) shows_pass: bool,
 }
@@ -71,13 +71,13 @@ pub fn pass_file(socket: &Path) -> PathBuf {
 /// behind it where the supervisor is not the first process of a container. `None`: the directory does not exist.
 #[must_use]
 pub fn sealed_name(socket: &Path) -> Option<PathBuf> {
-    let place = Place::of(socket.parent()?)?.text();
+    let place = DirectoryId::of(socket.parent()?)?.text();
     Some(OsString::from_vec(format!("\0regent-supervisor {place}").into_bytes()).into())
 }
 
-// === impl Door ===
+// === impl ControlSocket ===
 
-impl Door {
+impl ControlSocket {
     /// Opens it; `sealed` in a container whose first process we are. What was refused goes to `refused`.
     pub(crate) fn open(options: &Options, sealed: bool, own_namespace: bool, refused: &mut Vec<String>) -> Result<Self, Error> {
         let path = &options.socket;
@@ -120,11 +120,11 @@ impl Door {
     }
 
     /// Whoever stands before it, if he may come in. Words: he may not, and it has not been said lately.
-    pub(crate) fn accept(&mut self) -> Option<Result<Guest, String>> {
+    pub(crate) fn accept(&mut self) -> Option<Result<AcceptedClient, String>> {
         let sealed = self.sealed.as_ref().and_then(|listener| listener.accept().ok()).map(|(stream, _)| (stream, true));
         let (stream, sealed) = sealed.or_else(|| Some((self.file.accept().ok()?.0, false)))?;
         let Some(objection) = self.objection(&stream, sealed) else {
-            return Some(Ok(Guest { stream, shows_pass: sealed && self.pass.is_some() }));
+            return Some(Ok(AcceptedClient { stream, shows_pass: sealed && self.pass.is_some() }));
         };
         self.tell(&objection).map(Err)
     }

@@ -12,7 +12,7 @@ use crate::client::ApiError;
 use crate::inject::KNOWN;
 
 /// What is there already.
-pub(super) enum Ground {
+pub(super) enum Preflight {
     /// Nothing, or this cluster's own objects.
     Free(Vec<(Kind, DynamicObject)>),
     /// Objects of a predecessor that are on their way out.
@@ -41,7 +41,7 @@ pub(crate) enum Obstacle {
 }
 
 /// Looks at every place where this cluster's objects shall be.
-pub(super) async fn survey(objects: &Objects, blueprint: &Blueprint) -> Result<Ground, ApiError> {
+pub(super) async fn survey(objects: &Objects, blueprint: &Blueprint) -> Result<Preflight, ApiError> {
     let reads = blueprint.places().into_iter().map(|(kind, name)| {
         let objects = objects.clone();
         async move { objects.get(kind, &name).await.map(|found| found.map(|found| (kind, found))) }
@@ -50,17 +50,17 @@ pub(super) async fn survey(objects: &Objects, blueprint: &Blueprint) -> Result<G
     for (kind, object) in &found {
         match standing(&object.metadata, blueprint) {
             Standing::Ours => {}
-            Standing::Leaving => return Ok(Ground::Leaving),
+            Standing::Leaving => return Ok(Preflight::Leaving),
             Standing::Foreign(why) => {
                 let what = format!("{} {}", kind.as_str(), object.name_any());
-                return Ok(Ground::Blocked(Obstacle::NameTaken { what, why }));
+                return Ok(Preflight::Blocked(Obstacle::NameTaken { what, why }));
             }
         }
     }
     if blueprint.first != 0 && !is_founded(&found) {
-        return Ok(Ground::Blocked(Obstacle::FirstOrdinal(blueprint.first)));
+        return Ok(Preflight::Blocked(Obstacle::FirstOrdinal(blueprint.first)));
     }
-    Ok(Ground::Free(found))
+    Ok(Preflight::Free(found))
 }
 
 /// What stands in the way of the cluster that `set` asks for.
@@ -71,7 +71,7 @@ pub(crate) async fn obstacle(client: &kube::Client, set: &StatefulSet) -> Result
     // One whose pods would be refused is told so elsewhere.
     let Ok(Some(blueprint)) = Blueprint::of(set, KNOWN) else { return Ok(None) };
     let ground = survey(&Objects::new(client.clone(), &blueprint.namespace), &blueprint).await?;
-    Ok(if let Ground::Blocked(obstacle) = ground { Some(obstacle) } else { None })
+    Ok(if let Preflight::Blocked(obstacle) = ground { Some(obstacle) } else { None })
 }
 
 /// Whether the cluster has its founding record, and somebody has claimed it.

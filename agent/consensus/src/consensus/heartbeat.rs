@@ -15,7 +15,7 @@ const WARY: u32 = 600;
 
 /// A leader's heartbeats.
 #[derive(Debug)]
-pub(super) struct Rhythm {
+pub(super) struct HeartbeatSchedule {
     /// Between two while somebody does not answer, or this machine is busy.
     quick: Duration,
     /// After the newest message that all have answered.
@@ -25,9 +25,9 @@ pub(super) struct Rhythm {
     wary: u32,
 }
 
-// === impl Rhythm ===
+// === impl HeartbeatSchedule ===
 
-impl Rhythm {
+impl HeartbeatSchedule {
     pub(super) fn new(timings: Timings) -> Self {
         let quick = Duration::from_millis(timings.heartbeat_ms);
         // A little more than half of the time between two renewals, and less than makes a follower look at its clock.
@@ -57,8 +57,8 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    fn after_one(at: Instant, late: Duration) -> Rhythm {
-        let mut rhythm = Rhythm::new(Timings::of(&Settings::default()));
+    fn after_one(at: Instant, late: Duration) -> HeartbeatSchedule {
+        let mut rhythm = HeartbeatSchedule::new(Timings::of(&Settings::default()));
         rhythm.sent(at - late, at);
         rhythm
     }

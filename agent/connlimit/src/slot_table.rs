@@ -11,11 +11,11 @@ const NETWORK: u128 = !0 << 64;
 
 /// Guests with their tags.
 #[derive(Debug)]
-pub(crate) struct Book<T> {
+pub(crate) struct SlotTable<T> {
     limits: Limits,
     /// Counts what happens, in place of time.
     now: u64,
-    guests: BTreeMap<u64, Guest<T>>,
+    guests: BTreeMap<u64, Occupant<T>>,
     /// How many of each address.
     each: BTreeMap<IpAddr, usize>,
     /// The idle ones of each network, by when they began to be idle.
@@ -27,15 +27,15 @@ pub(crate) struct Book<T> {
 type Rank = (usize, Reverse<u64>, IpAddr);
 
 #[derive(Debug)]
-struct Guest<T> {
+struct Occupant<T> {
     from: IpAddr,
     idle_since: Option<u64>,
     tag: T,
 }
 
-// === impl Book ===
+// === impl SlotTable ===
 
-impl<T> Book<T> {
+impl<T> SlotTable<T> {
     pub(crate) fn new(limits: Limits) -> Self {
         let (guests, each) = (BTreeMap::new(), BTreeMap::new());
         Self { limits, now: 0, guests, each, idle: BTreeMap::new(), ranks: BTreeSet::new() }
@@ -53,7 +53,7 @@ impl<T> Book<T> {
         };
         let gone = gives_way.and_then(|number| self.leave(number));
         let number = self.tick();
-        self.guests.insert(number, Guest { from, idle_since: None, tag });
+        self.guests.insert(number, Occupant { from, idle_since: None, tag });
         *self.each.entry(from).or_default() += 1;
         self.rest(number);
         Some((number, gone))
@@ -153,8 +153,8 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
 mod tests {
     use super::*;
 
-    fn book(all: usize, each: usize, yields: Yields) -> Book<&'static str> {
-        Book::new(Limits { all, each, yields })
+    fn book(all: usize, each: usize, yields: Yields) -> SlotTable<&'static str> {
+        SlotTable::new(Limits { all, each, yields })
     }
 
     fn v4(last: u8) -> IpAddr {
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn no_limit_is_passed_and_no_place_is_lost() {
         for (seed, yields) in (1..200_u64).flat_map(|seed| [(seed, Yields::Oldest), (seed, Yields::Newest)]) {
-            let (mut book, mut drawn) = (Book::new(Limits { all: 7, each: 3, yields }), seed);
+            let (mut book, mut drawn) = (SlotTable::new(Limits { all: 7, each: 3, yields }), seed);
             let mut draw = |below: u64| {
                 drawn = drawn.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
                 (drawn >> 33) % below

@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use crate::book::network;
+use crate::slot_table::network;
 
 /// Seats, and the line for them. Networks take turns in it, however many of one stand there, and none has more than three quarters of the
 /// seats.
 #[derive(Debug)]
-pub(crate) struct Line<T> {
+pub(crate) struct LoginQueue<T> {
     seats: usize,
     /// Of one network.
     each: usize,
@@ -35,15 +35,15 @@ struct Group<T> {
     people: BTreeMap<u64, T>,
 }
 
-// === impl Line ===
+// === impl LoginQueue ===
 
-impl<T: Clone> Line<T> {
+impl<T: Clone> LoginQueue<T> {
     pub(crate) fn new(seats: usize) -> Self {
         let (seated, groups, turns) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         Self { seats, each: seats - seats / 4, now: 0, seated, groups, turns }
     }
 
-    /// The newcomer's number. It sits, or stands in line ([`Line::sits`]). The tags are of those for whom that changes something.
+    /// The newcomer's number. It sits, or stands in line ([`LoginQueue::sits`]). The tags are of those for whom that changes something.
     pub(crate) fn enter(&mut self, from: IpAddr, tag: T) -> (u64, Vec<T>) {
         let (number, from) = (self.tick(), network(from.to_canonical()));
         if self.seated.len() < self.seats && self.of(from) < self.each {
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn networks_take_turns_however_many_of_one_stand_in_line() {
-        let mut line = Line::new(1);
+        let mut line = LoginQueue::new(1);
         let (mut sits, _) = line.enter(v4(1), "first");
         for tag in ["a", "b", "c"] {
             line.enter(v4(1), tag);
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn who_sits_too_long_gives_way_when_somebody_waits_and_not_before() {
-        let mut line = Line::new(2);
+        let mut line = LoginQueue::new(2);
         let (slow, _) = line.enter(v4(1), "slow");
         let (quick, _) = line.enter(v4(1), "quick");
         assert!(line.overstay(slow).is_empty() && line.sits(slow), "nobody waits");
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn one_network_leaves_seats_for_others() {
-        let mut line = Line::new(4);
+        let mut line = LoginQueue::new(4);
         let flood: Vec<u64> = (0..9).map(|_| line.enter(v4(1), "flood").0).collect();
         assert_eq!(flood.iter().filter(|number| line.sits(**number)).count(), 3);
         let (client, told) = line.enter(v4(2), "client");
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn a_slow_client_gives_way_to_those_of_its_own_before_others_and_to_nobody_who_has_more() {
-        let mut line = Line::new(4);
+        let mut line = LoginQueue::new(4);
         let (slow, _) = line.enter(v4(2), "slow");
         let flood: Vec<u64> = (0..5).map(|_| line.enter(v4(1), "flood").0).collect();
         assert!(line.overstay(slow).is_empty() && line.sits(slow), "a flood does not take it");
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn nobody_stands_in_line_who_could_sit() {
         for seed in 1..200_u64 {
-            let (mut line, mut drawn) = (Line::new(4), seed);
+            let (mut line, mut drawn) = (LoginQueue::new(4), seed);
             let mut draw = |below: u64| {
                 drawn = drawn.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
                 (drawn >> 33) % below
