@@ -16,7 +16,7 @@ pub(crate) struct PersistentConnection {
     slot: Mutex<Option<Session>>,
 }
 
-/// The right to use a [`PersistentConnection`] connection.
+/// The right to use a [`PersistentConnection`].
 pub(crate) struct Lease<'a> {
     slot: MutexGuard<'a, Option<Session>>,
 }
