@@ -66,7 +66,7 @@ impl Coordinator {
                 }
             }
             Verdict::Refuse(reason) => {
-                self.status = format!("nobody can be appointed: {reason}{}", self.remedy(now, replacement));
+                self.status = format!("no member can be promoted: {reason}{}", self.remedy(now, replacement));
                 if let Some(replacement) = self.replacement.as_mut() {
                     replacement.refusal = reason;
                 }
@@ -83,7 +83,7 @@ impl Coordinator {
         if returns || replacement.answers.keys().any(|id| replacement.applies(*id)) {
             return String::new();
         }
-        format!(". Starting {former} loses nothing. Only if its data are gone for good: regentctl failover --allow-data-loss")
+        format!(". Starting {former} loses nothing. Only if its data are permanently lost: regentctl failover --allow-data-loss")
     }
 
     /// Whether a member that may hold more than the others has been waited for long enough.

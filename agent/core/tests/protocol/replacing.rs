@@ -413,7 +413,7 @@ fn who_holds_less_than_it_said_before_is_not_appointed_and_what_it_held_counts_o
         }
         assert_eq!(appointments(&outputs), [], "both lack what B acknowledged");
     }
-    assert!(coordinator.status().contains("nobody can be appointed"), "{}", coordinator.status());
+    assert!(coordinator.status().contains("no member can be promoted"), "{}", coordinator.status());
 }
 
 /// Writes would stop for as long as the switchover has, and go on where they were.
