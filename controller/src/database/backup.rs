@@ -12,8 +12,8 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A complete copy of a database. Make one, and a backup is made now; those of the schedule appear by themselves. How long it is kept is
-/// the Database's to say: `backup.keep`. Deleting this object deletes no data; a snapshot goes with it.
+/// A full backup of a database. Creating this object starts a backup; scheduled backups appear automatically. The Database's
+/// `backup.keep` sets the retention. Deleting this object keeps a base backup, but deletes a snapshot.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "regent.dev",
@@ -37,48 +37,49 @@ pub struct BackupSpec {
     /// The Database, in this namespace.
     #[x_kube(validation = Rule::new("self == oldSelf").message("the database of a backup cannot change: create another Backup"))]
     pub database: String,
-    /// copy: into the store. snapshot: of a replica's volume, by the storage; it is there in seconds, and lives where the volume lives.
+    /// copy: a base backup in the backup repository. snapshot: a snapshot of a replica's volume; it takes seconds, and stays in
+    /// the volume's storage system.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self == oldSelf").message("the method of a backup cannot change: create another Backup"))]
     pub method: Method,
-    /// VolumeSnapshotClass of a snapshot. Absent: the default one of the volume's driver.
+    /// VolumeSnapshotClass of a snapshot. Default: the default one of the volume's driver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_class: Option<String>,
 }
 
-/// How a backup is made.
+/// The backup method.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Method {
-    /// Into the store.
+    /// A base backup in the backup repository.
     #[default]
     Copy,
-    /// Of a replica's volume, by the storage.
+    /// A snapshot of a replica's volume.
     Snapshot,
 }
 
-/// How a backup is.
+/// The status of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BackupState {
-    /// Waiting, Making, Ready, or Verified: it was started and read after it had been stored. A snapshot that is to be tried out is Taken,
-    /// Failed if that goes wrong, and Ready if nobody could do it.
+    /// Waiting, Making, Ready, or Verified: a server was started on the stored backup and read it. A snapshot is Taken until it
+    /// is verified, Failed if verification fails, and Ready if verification could not run.
     pub state: String,
-    /// Its name in the store.
+    /// Its ID in the backup repository.
     pub id: String,
-    /// The first instant to which it can be brought, RFC 3339.
+    /// The earliest time to which it can be restored, RFC 3339.
     pub at: String,
-    /// What it takes in the store; of a snapshot, the size of its volume.
+    /// Its size in the backup repository; for a snapshot, the size of its volume.
     pub stored: String,
-    /// The member that has made it.
+    /// The member that took it.
     pub by: String,
-    /// Version of that member's server: a restore needs its series.
+    /// That member's server version. A restore needs the same major version.
     pub version: String,
-    /// Whose data it has, where a restore or an upgrade has replaced them since; empty: those that the database has.
+    /// Backup history ID, if a restore or upgrade has since replaced the data; empty for the current history.
     pub founding: String,
-    /// When it was asked for, RFC 3339; empty for one of the schedule.
+    /// When it was requested, RFC 3339; empty for a scheduled backup.
     pub asked: String,
-    /// What it waits for; empty once it is there.
+    /// What it is waiting for; empty once it is complete.
     pub says: String,
 }
 

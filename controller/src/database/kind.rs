@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// What the database shall be. Only `engine` must be given.
+/// The desired state of the database. Only `engine` is required.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "regent.dev",
@@ -54,86 +54,85 @@ use serde_json::Value;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct DatabaseSpec {
-    /// Which server: mysql, mariadb or postgres. It cannot change.
+    /// Database engine: mysql, mariadb or postgres. Immutable.
     #[x_kube(validation = Rule::new("self == oldSelf").message("the engine cannot change: create another Database"))]
     pub engine: Engine,
-    /// Version of the server, as the official image's tag has it: "8.4", "17". Absent: the newest tested one when the database is made, which
-    /// then stays. A higher one is an upgrade; another series of MySQL or MariaDB, and another major version of PostgreSQL, waits for your
-    /// word.
+    /// Server version, as a tag of the official image: "8.4", "17". Default: the newest tested version at creation, which is then
+    /// kept. Raising it starts an upgrade; a major upgrade waits for your confirmation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[0-9]+(\.[0-9]+){0,2}$"))]
     pub version: Option<String>,
-    /// Repository of the image, without a tag, where it is not the official one: a mirror's name.
+    /// Image repository without a tag, such as a mirror. Default: the official image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[a-z0-9][-a-zA-Z0-9._/:]*$"))]
     pub image: Option<String>,
-    /// Servers that hold the data: one more than twice the number that may fail at a time. 1 survives no loss; 2 survive one of data, and
-    /// then take no writes.
+    /// Number of servers: 2n+1 tolerate n failures. 1 tolerates none; 2 keep the data after one failure, but stop accepting
+    /// writes.
     #[serde(default = "three")]
     #[schemars(range(min = 1, max = 7))]
     pub members: i32,
-    /// Size of each member's volume. It may only grow; a size that no volume has reached can be taken back.
+    /// Size of each member's volume. It can only grow, but an increase that no volume has reached can be reverted.
     #[serde(default = "ten_gib")]
     #[schemars(regex(pattern = r"^[0-9]+(Mi|Gi|Ti)$"))]
     #[x_kube(validation = Rule::new("quantity(self).compareTo(quantity('256Mi')) >= 0").message("a server needs at least 256Mi of storage"))]
     pub storage: String,
-    /// How far the volumes grow by themselves, a quarter at a time, whenever one is 80 % full. Absent: not at all.
+    /// Limit for automatic expansion: volumes grow by a quarter whenever one is 80 % full. Default: no automatic expansion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[0-9]+(Mi|Gi|Ti)$"))]
     pub storage_limit: Option<String>,
-    /// StorageClass of the volumes. Absent: the cluster's default.
+    /// StorageClass of the volumes. Default: the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_class: Option<String>,
-    /// Processors that each member can count on: "2", "500m".
+    /// CPU request of each member: "2", "500m".
     #[serde(default = "one")]
     #[schemars(regex(pattern = r"^([0-9]+m|[0-9]+(\.[0-9]{1,3})?)$"))]
     #[x_kube(validation = Rule::new("quantity(self).isGreaterThan(quantity('0'))").message("a server needs at least cpu: 100m"))]
     pub cpu: String,
-    /// Memory of each server. Its caches and connections follow from it.
+    /// Memory of each server. Cache sizes and the connection limit are derived from it.
     #[serde(default = "two_gib")]
     #[schemars(regex(pattern = r"^[0-9]+(Mi|Gi)$"))]
     #[x_kube(validation = Rule::new("quantity(self).compareTo(quantity('512Mi')) >= 0").message("a server needs at least 512Mi of memory"))]
     pub memory: String,
-    /// What an acknowledged write has survived. It counts when the database is made; later: `regentctl config set durability=…`.
+    /// Durability of acknowledged writes. Applies only at creation; change it later with `regentctl config set durability=…`.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self == oldSelf").message("durability applies only at creation; to change it, run \
         regentctl config set durability=…"))]
     pub durability: Durability,
-    /// Settings of the server, by their names in its manual: {max_connections: "500"}. They win over those that follow from cpu and memory.
+    /// Database parameters: {max_connections: "500"}. They override those derived from cpu and memory.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
-    /// ConfigMap with scripts (*.sql, *.sh, *.sql.gz) that run once, in the order of their names, when a new database is made: its first
-    /// schema.
+    /// ConfigMap with the initial schema: scripts (*.sql, *.sh, *.sql.gz) that run once, in name order, when a new database is
+    /// created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_schema: Option<String>,
-    /// When servers may be restarted for a change: "Sun 02:00-05:00 Europe/Berlin", "Sat,Sun 22:00-04:00" (UTC). Absent: at once. What has
-    /// begun is finished.
+    /// Maintenance window for restarts: "Sun 02:00-05:00 Europe/Berlin", "Sat,Sun 22:00-04:00" (UTC). Default: any time. A
+    /// rollout that has started runs to completion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(
         pattern = r"^((Mon|Tue|Wed|Thu|Fri|Sat|Sun)(,(Mon|Tue|Wed|Thu|Fri|Sat|Sun))* )?([01][0-9]|2[0-3]):[0-5][0-9]-([01][0-9]|2[0-3]):[0-5][0-9]( [A-Za-z]+(/[-+A-Za-z0-9_]+)*)?$"
     ))]
     pub restarts: Option<String>,
-    /// false: it sleeps. All servers are stopped in order, the data stay.
+    /// Set to false to stop all servers cleanly. The data is retained.
     #[serde(default = "yes")]
     pub running: bool,
     /// Whether deleting this object is refused. The volumes outlive it in any case.
     #[serde(default = "yes")]
     pub protected: bool,
-    /// Where backups go. Absent: to the store of the installation, if it has one.
+    /// Backup configuration. Default: the installation's backup repository, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
-    /// Snapshots of a replica's volume, taken by the storage again and again. Absent: only those that somebody asks for.
+    /// Scheduled snapshots of a replica's volume. Default: snapshots only on request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshots: Option<Snapshots>,
-    /// What the database begins with: another one as it was, a backup, or what is in a store. Absent: it begins empty.
+    /// Source to bootstrap from: another database, a backup or a backup repository. Default: an empty database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<Origin>,
-    /// Brings it back in place, once for each new value: an instant (2026-11-21T10:00:00Z), latest, or before and a transaction. Then
-    /// done, which removes what was kept of the time before, or undo. What it is made with counts for nothing. status.restore tells.
+    /// Restores in place, once for each new value: a point in time (2026-11-21T10:00:00Z), latest, or before and a transaction.
+    /// Then set done, which deletes the pre-restore data, or undo. A value set at creation is ignored. See status.restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_to: Option<String>,
-    /// Laid over the pod template: {spec: {tolerations: […]}, metadata: {annotations: {…}}}. Who may not make pods in the
-    /// namespace may only say where they run.
+    /// Merged into the pod template: {spec: {tolerations: […]}, metadata: {annotations: {…}}}. Users who cannot create pods in
+    /// the namespace may only set scheduling fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "anything")]
     pub pod: Option<Value>,
@@ -151,139 +150,140 @@ pub enum Engine {
     Postgres,
 }
 
-/// What an acknowledged write has survived.
+/// Durability of an acknowledged write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
     /// It is on two members, unless only one is left.
     #[default]
     Sync,
-    /// It is on two members, always: with one left nothing is written.
+    /// It is always on two members: writes stop if only one is left.
     Strict,
     /// It is on one member.
     Async,
 }
 
-/// Backups of the log every few seconds, and of everything at an hour.
+/// Continuous WAL or binlog archiving, and scheduled base backups.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Backup {
-    /// s3://bucket/path, gs://bucket/path or az://container/path; none: no backups are made. Empty: the store of the installation.
+    /// Backup repository: s3://bucket/path, gs://bucket/path or az://container/path; none disables backups. Empty: the
+    /// installation's repository.
     #[serde(default)]
     pub store: String,
-    /// Secret with the store's options and keys. Absent: what the pods' service account may.
+    /// Secret with the repository's options and credentials. Default: the identity of the pods' service account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
-    /// Secret with the key by which everything is encrypted.
+    /// Secret with the key that encrypts all backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_secret: Option<String>,
-    /// When a copy is made: "02:30 Europe/Berlin", or a line of cron. Absent: a minute of the night.
+    /// Base backup schedule: "02:30 Europe/Berlin", or a cron expression. Default: a time at night.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
-    /// When a restore drill runs: a schedule as for `at`, or "off". Absent: daily, an hour before a base backup.
+    /// When a restore drill runs: a schedule as for `at`, or "off". Default: daily, an hour before a base backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drill_at: Option<String>,
-    /// How long backups are kept: "7d 4w 12m".
+    /// Retention in days, weeks and months: "7d 4w 12m".
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<String>,
 }
 
-/// Snapshots that are taken again and again.
+/// Scheduled volume snapshots.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Snapshots {
-    /// The time between two: 30m, 6h, 1d.
+    /// Interval between snapshots: 30m, 6h, 1d.
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,3}[mhd]$"))]
     pub every: String,
-    /// How many that were tried out are kept.
+    /// Number of verified snapshots to retain.
     #[serde(default = "seven")]
     #[schemars(range(min = 1, max = 1000))]
     pub keep: i32,
-    /// VolumeSnapshotClass. Absent: the default one of the volume's driver.
+    /// VolumeSnapshotClass. Default: the default one of the volume's driver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
 }
 
-/// What a new database begins with: one of `database`, `backup` and `store`.
+/// The source of a new database: one of `database`, `backup` and `store`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Origin {
-    /// Another Database, which goes on as it is.
+    /// Source Database. It is not changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<String>,
-    /// The instant as which it is taken: 2026-11-21T10:00:00Z. Absent: with everything that was archived.
+    /// Point in time to restore to: 2026-11-21T10:00:00Z. Default: the end of the archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
-    /// An object of kind Backup: the database as it was then. With `at`, a snapshot and the log behind it.
+    /// Backup object to restore. With `at`, it must be a snapshot, and archived WAL or binlog is replayed on it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
-    /// The namespace of `database` or `backup`. Absent: this one. In another one you must be allowed to read Databases and Secrets.
+    /// The namespace of `database` or `backup`. Default: this one. In another one you must be allowed to read Databases and Secrets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// Where there is no Database any more: the folder of a cluster in its store, and an instant,
+    /// For a Database that no longer exists: its folder in the backup repository and a point in time,
     /// s3://bucket/path/NAMESPACE/NAME?at=2026-11-21T10:00:00Z.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<String>,
-    /// Secret that opens that store. Absent: that of `backup`.
+    /// Secret with that repository's credentials. Default: that of `backup`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
-    /// Secret with the key of an encrypted store. Absent: that of `backup`.
+    /// Secret with that repository's encryption key. Default: that of `backup`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_secret: Option<String>,
 }
 
-/// What is so.
+/// The observed state of the database.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DatabaseStatus {
-    /// The newest change of `spec` that this speaks of.
+    /// The generation of `spec` that this status describes.
     #[serde(default)]
     pub observed_generation: i64,
     /// Version of the servers.
     #[serde(default)]
     pub version: String,
-    /// What the server that served last says of its version; empty before the first start.
+    /// Version reported by the latest primary; empty before the first start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_version: Option<String>,
-    /// The way to another series of servers, until all have it.
+    /// Progress of a major upgrade, until all servers have the new version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
-    /// The pod that takes writes; "none" if there is none.
+    /// The primary's pod; "none" if there is none.
     #[serde(default)]
     pub serving: String,
-    /// Members that have all data, of those that shall.
+    /// Members that have all data, out of the desired number.
     #[serde(default)]
     pub copies: String,
-    /// What is wrong, and the remedy; empty if nothing is.
+    /// The current problem and its remedy; empty if there is none.
     #[serde(default)]
     pub says: String,
-    /// The Secret that applications use, where service bindings look for it.
+    /// The connection Secret, for service bindings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binding: Option<Binding>,
-    /// The settings that the servers get from this object, and where each comes from.
+    /// The database parameters that this object sets, and the source of each.
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
     /// Size of each member's volume, which may have grown beyond `spec.storage`.
     #[serde(default)]
     pub storage: String,
-    /// Size of the largest volume that there is: `spec.storage` cannot be less.
+    /// Size of the largest existing volume: `spec.storage` cannot be less.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volumes: Option<String>,
-    /// How backups are made: as `spec.backup` says, or the installation.
+    /// Effective backup configuration, from `spec.backup` or the installation's defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
-    /// The instants to which it can be brought back.
+    /// The point-in-time recovery window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
-    /// The last change of primary that was asked for by the annotation regent.dev/switchover.
+    /// The last switchover requested by the annotation regent.dev/switchover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<Switchover>,
-    /// The last restore in place that was asked for, by spec.restoreTo or the annotation regent.dev/restore.
+    /// The last in-place restore requested by spec.restoreTo or the annotation regent.dev/restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<BroughtBack>,
     /// The accounts of its applications, and the Secrets that have their passwords.
     #[serde(default)]
     pub accounts: BTreeMap<String, String>,
-    /// The last new passwords that were asked for by the annotation regent.dev/new-passwords.
+    /// The last password rotation requested by the annotation regent.dev/new-passwords.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passwords: Option<NewPasswords>,
     /// Serving, Redundant, Settled, Recoverable.
@@ -291,24 +291,24 @@ pub struct DatabaseStatus {
     pub conditions: Vec<Condition>,
 }
 
-/// The instants to which a database can be brought back.
+/// The point-in-time recovery window of a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Recovery {
-    /// The first one, RFC 3339.
+    /// Earliest restorable time, RFC 3339.
     pub earliest: String,
-    /// The last one.
+    /// Latest restorable time.
     pub latest: String,
-    /// Spans in between that cannot be had.
+    /// Intervals in between that cannot be restored.
     #[serde(default)]
     pub gaps: i32,
 }
 
-/// A change of primary that somebody has asked for.
+/// A requested switchover.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Switchover {
-    /// As the annotation said it.
+    /// The annotation's value.
     pub asked: String,
-    /// What has become of it.
+    /// Progress or outcome.
     pub says: String,
     /// Set while the switchover waits for a replica or a lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -330,83 +330,83 @@ pub struct SwitchoverWait {
     pub blocker: String,
 }
 
-/// A restore in place that somebody has asked for.
+/// A requested in-place restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BroughtBack {
-    /// As it was said.
+    /// The requested value.
     pub asked: String,
-    /// The last value of spec.restoreTo that was heard.
+    /// The last processed value of spec.restoreTo.
     #[serde(default)]
     pub field: String,
-    /// What the annotation said then, as long as it does: no wish any more.
+    /// The annotation's value at that time. It is ignored until it changes.
     #[serde(default)]
     pub beside: String,
-    /// The pod whose member does it.
+    /// The pod that runs the restore.
     #[serde(default)]
     pub by: String,
-    /// Which of its restores it is; empty while that is not known.
+    /// The restore's ID on that member; empty while unknown.
     #[serde(default)]
     pub number: String,
-    /// How far it is, or how it has ended.
+    /// Progress or outcome.
     pub says: String,
-    /// Whether it has ended.
+    /// Whether the restore has finished.
     #[serde(default)]
     pub over: bool,
-    /// Instants that were asked for before: an old manifest that is applied anew brings nothing back.
+    /// Values requested earlier, so that reapplying an old manifest does not start a restore.
     #[serde(default)]
     pub earlier: Vec<String>,
 }
 
-/// The way to another series of servers.
+/// A major upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Upgrade {
-    /// The version that they had.
+    /// The previous version.
     pub from: String,
-    /// The version that they get.
+    /// The target version.
     pub to: String,
-    /// Since when it is wanted, RFC 3339.
+    /// When it was requested, RFC 3339.
     pub since: String,
-    /// How far it is, and who decides.
+    /// Progress, and any confirmation that is needed.
     pub says: String,
-    /// The word that was heeded last, as the annotation said it (PostgreSQL).
+    /// The last processed value of the confirmation annotation (PostgreSQL).
     #[serde(default)]
     pub asked: String,
-    /// Why the data were not upgraded when that was asked for last (PostgreSQL).
+    /// Why the last upgrade attempt failed (PostgreSQL).
     #[serde(default)]
     pub failed: String,
 }
 
-/// A Secret by its name.
+/// A reference to a Secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Binding {
     /// Its name.
     pub name: String,
 }
 
-/// New passwords that somebody has asked for.
+/// A requested password rotation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NewPasswords {
-    /// In which words.
+    /// The annotation's value.
     pub asked: String,
-    /// What has become of it, and until when the old ones are good.
+    /// Progress or outcome, and when the old passwords expire.
     pub says: String,
 }
 
-/// One of the few things that count.
+/// A status condition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// Which.
+    /// Serving, Redundant, Settled or Recoverable.
     #[serde(rename = "type")]
     pub type_: String,
     /// True or False.
     pub status: String,
-    /// Why, in one word.
+    /// A stable reason code.
     pub reason: String,
-    /// Why, and the remedy.
+    /// The cause and the remedy.
     pub message: String,
-    /// Since when, RFC 3339.
+    /// When the status last changed, RFC 3339.
     pub last_transition_time: String,
 }
 
