@@ -192,7 +192,7 @@ fn an_object_that_is_no_pod_is_refused() {
 fn a_server_setting_that_is_regents_own_is_refused_before_any_pod_is_replaced() {
     let mut pod = mysql();
     pod["spec"]["containers"][0]["args"] = json!(["--server-id=7"]);
-    refused(&pod, "ServerSetting", "'server_id' belongs to Regent: remove it");
+    refused(&pod, "ServerSetting", "'server_id' is managed by Regent: remove it");
     let mut pod = mysql();
     pod["metadata"]["annotations"] = json!({ "regent.dev/server-settings": "{\"gtid_mode\": \"OFF\"}" });
     refused(&pod, "ServerSetting", "regent.dev/server-settings");

@@ -529,7 +529,7 @@ fn sql_that_would_shut_replicas_out_keeps_no_pod_from_coming_back() {
     let mut before = mysql();
     before["metadata"]["annotations"] = json!({ "regent.dev/server-settings": "{\"init_connect\":\"CALL audit.login()\"}" });
     let warnings = inject(&before, KNOWN, &options()).unwrap().warnings;
-    assert!(warnings.iter().any(|text| text.contains("'init_connect' runs for Regent's replicas")), "{warnings:?}");
+    assert!(warnings.iter().any(|text| text.contains("'init_connect' also runs for Regent's replicas")), "{warnings:?}");
 }
 
 #[test]
