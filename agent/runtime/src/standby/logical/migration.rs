@@ -25,6 +25,8 @@ pub(super) struct Migration {
     /// A tool may be running for it.
     pub(super) is_copying: bool,
     rest: CopyBackoff,
+    /// Separate, because an interrupted cutover stops the subscriptions, and that must not delay the comparison.
+    resumes: CopyBackoff,
     /// By database, for the copies that this primary has now.
     compared: BTreeMap<String, Compared>,
     /// The last turn left nothing to do.
@@ -34,8 +36,8 @@ pub(super) struct Migration {
 /// How the copies are while the old server takes the writes.
 pub(super) enum CopyState {
     Due(Step),
-    /// The subscription of this database has; why, for people.
-    Stopped(String, String),
+    /// The subscriptions of these databases have stopped; why, for people.
+    Stopped(Vec<String>, String),
     /// A database is not yet known to equal the source; why, for people.
     Unverified(String),
     /// What a take-over would wait for.
@@ -69,6 +71,7 @@ impl Migration {
             place,
             is_copying: false,
             rest: CopyBackoff::default(),
+            resumes: CopyBackoff::default(),
             compared: BTreeMap::new(),
             is_ready: false,
         }
@@ -77,6 +80,7 @@ impl Migration {
     /// Another primary may replace the copies.
     pub(super) fn forget_comparisons(&mut self) {
         self.compared.clear();
+        (self.rest, self.resumes) = Default::default();
     }
 
     pub(super) fn address(&self) -> String {
@@ -137,13 +141,12 @@ impl Migration {
             (None, Some(why)) => return Ok(CopyState::Waits(why)),
             (None, None) => {}
         }
-        if let Some((database, _)) = survey.seen.iter().find(|(_, seen)| seen.here.as_ref().is_some_and(|here| here.has_stopped))
-        {
+        let stopped = survey.seen.iter().filter(|(_, seen)| seen.here.as_ref().is_some_and(|here| here.has_stopped));
+        let stopped: Vec<String> = stopped.map(|(database, _)| database.clone()).collect();
+        if let Some(database) = stopped.first() {
             let why = logical.last_error(shared.host()).await.map(|why| format!(": {why}")).unwrap_or_default();
-            return Ok(CopyState::Stopped(
-                database.clone(),
-                format!("the subscription of {database} has stopped and is retrying{why}"),
-            ));
+            let message = format!("the subscription of {database} has stopped and is retrying{why}");
+            return Ok(CopyState::Stopped(stopped, message));
         }
         logical.follow(note).await?;
         if let Some(what) = unready(survey.seen.values().filter_map(|seen| seen.here.as_ref())) {
@@ -181,10 +184,12 @@ impl Migration {
         let (words, pause) = match standing {
             // The words of the last failure stay.
             CopyState::Due(Step::Copy(_)) if self.rest.lasts() => return Ok(SOON),
-            CopyState::Stopped(database, why) => {
-                if !self.rest.lasts() {
-                    self.rest.begin();
-                    logical.resume(&database).await?;
+            CopyState::Stopped(databases, why) => {
+                if !self.resumes.lasts() {
+                    self.resumes.begin();
+                    for database in &databases {
+                        logical.resume(database).await?;
+                    }
                 }
                 (why, SOON)
             }
@@ -200,7 +205,8 @@ impl Migration {
             }
             CopyState::Waits(what) => (what, SOON),
             CopyState::Follows(distance) => {
-                (self.rest, self.is_ready) = (CopyBackoff::default(), true);
+                (self.rest, self.resumes) = Default::default();
+                self.is_ready = true;
                 (distance, SELDOM)
             }
         };
