@@ -77,8 +77,9 @@ fn restores_upgrades_and_quorum_loss_break_no_invariant() {
         [(Maintenance::Restore, swaps), (Maintenance::Upgrade, swaps), (Maintenance::QuorumLoss, &["quorums lost"])]
     {
         let mut coverage = Coverage::default();
-        // A cancelled swap promoted the wrong data directory in the first two. A rollback waited for ten minutes in the others.
-        for seed in (1..=SEEDS).chain([528, 648, 702, 965]) {
+        // A cancelled swap promoted the wrong data directory in the first two. A rollback waited for ten minutes in the next two.
+        // A replica with restored data was promoted after a rollback in the last.
+        for seed in (1..=SEEDS).chain([528, 648, 702, 965, 1525]) {
             let report = run(Options { maintenance: Some(maintenance), ..Options::of(seed) });
             assert_eq!(report.violation, None, "{maintenance:?}, seed {seed}");
             coverage.add(&report.coverage);

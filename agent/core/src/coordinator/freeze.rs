@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::choice::enough;
 use super::replacement::{ASK_AGAIN, Answered, Replacement, Stage};
 use super::{Coordinator, Output};
+use crate::ClusterState;
 use crate::ids::{Ballot, MemberId};
 use crate::message::{Answer, FrozenAnswer, Order, Unfit};
 use crate::state::SyncMode;
@@ -71,7 +72,7 @@ impl Coordinator {
         let Some(replacement) = self.replacement.as_mut().filter(|replacement| replacement.ballot == ballot) else { return };
         match answer {
             // What it holds says nothing of what was acknowledged since the restore.
-            Some(Answer::Frozen(frozen)) if !replacement.forced && frozen.life.is_some_and(|life| life != self.state.life) => {
+            Some(Answer::Frozen(frozen)) if !replacement.forced && may_have_other_data(&self.state, from, &frozen) => {
                 replacement.refused.insert(from, "its data predate a restore".to_owned());
             }
             Some(Answer::Frozen(frozen)) if frozen.ballot == ballot && frozen.epoch == replacement.epoch => {
@@ -92,4 +93,10 @@ impl Coordinator {
             _ => {}
         }
     }
+}
+
+/// A rollback reuses an incarnation's number, so a replica's claim to it counts only once it has been recloned since.
+fn may_have_other_data(state: &ClusterState, member: MemberId, frozen: &FrozenAnswer) -> bool {
+    let predates_rollback = frozen.lives.is_some_and(|lives| lives < state.rolled_back) && !state.names(member, state.epoch);
+    predates_rollback || frozen.life.is_some_and(|life| life != state.life)
 }

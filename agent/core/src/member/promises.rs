@@ -67,6 +67,7 @@ impl Member {
                 memory: self.record.memory(),
                 received,
                 life: Some(self.record.life),
+                lives: Some(self.record.lives),
                 lease_request,
             }));
             self.out.push_back(Output::Answer { token, answer });

@@ -7,8 +7,8 @@
 //! ```
 
 use super::{Exchange, Goal, Member, Op, OpOutcome, Server, What};
+use crate::Epoch;
 use crate::time::Clocks;
-use crate::{EngineKind, Epoch};
 
 /// A restored server that did not start so often never will.
 const STARTS: u32 = 3;
@@ -141,9 +141,9 @@ impl Member {
     /// Whoever serves the newest epoch has the data that count; whoever follows with others is copied anew.
     pub(super) fn note_life(&mut self) {
         let known = self.state.lives >= self.record.lives && self.state.restoring.is_none() && self.record.exchange.is_none();
-        // A rollback reuses an incarnation's number. A replica may have received restored rows without recording it, and MariaDB's
-        // reused GTIDs would hide them.
-        let is_suspect = self.config.engine == EngineKind::Mariadb && self.record.lives < self.state.rolled_back;
+        // A rollback reuses an incarnation's number, and a replica may hold restored rows without having recorded it. Its agent may
+        // have died as a reclone ended, or MariaDB's reused GTIDs may hide them.
+        let is_suspect = self.record.lives < self.state.rolled_back;
         if (self.record.life == self.state.life && !is_suspect) || !known || self.record.kept.contains(&self.state.life) {
             return;
         }

@@ -130,6 +130,9 @@ pub struct FrozenAnswer {
     /// Whose data these are ([`crate::ClusterState::life`]); `None`: an older agent does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<u64>,
+    /// [`crate::ClusterState::lives`] when it last replaced its data. `None` from an older agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lives: Option<u64>,
     /// A request for a lease, should it be appointed: (agent incarnation, request, supervisor nonce).
     pub lease_request: Option<(u64, u64, Nonce)>,
 }

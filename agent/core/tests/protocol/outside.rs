@@ -90,6 +90,7 @@ fn frozen(ballot: regent_core::Ballot, epoch: Epoch, held: u64) -> Option<Answer
         memory: Memory::Whole,
         received: None,
         life: None,
+        lives: None,
         lease_request: None,
     })))
 }

@@ -271,6 +271,7 @@ pub(crate) fn frozen(ballot: Ballot) -> FrozenAnswer {
         memory: Memory::Whole,
         received: None,
         life: None,
+        lives: None,
         lease_request: None,
     }
 }

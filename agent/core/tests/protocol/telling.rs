@@ -151,6 +151,7 @@ fn answer_freezes_by(members: &[MemberId], coordinator: &mut Coordinator, orders
             memory: regent_core::message::Memory::Whole,
             received: None,
             life: None,
+            lives: None,
             lease_request: None,
         };
         let answer = Some(Answer::Frozen(Box::new(answer)));
