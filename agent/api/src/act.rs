@@ -1,10 +1,9 @@
 //! Parses the JSON of a request into an [`Action`].
 
-use regent_core::backup::RestoreWish;
+use regent_core::requests::{ChangePrimary, HandOver, Recover, Reinitialize, Restore, TakeBack, Verify};
 use regent_core::settings::FirstSettings;
 use regent_core::view::ClusterView;
-use regent_core::{EngineKind, Epoch, MemberId, Settings};
-use serde::Deserialize;
+use regent_core::{EngineKind, MemberId, Settings};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -12,87 +11,22 @@ use crate::backend::{ActError, Action, Backend};
 use crate::patroni::find;
 use crate::query::{Query, flag};
 
-/// Body of `/switchover` and `/failover`; `candidate` and `leader` are Patroni's names.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct Change {
-    #[serde(alias = "candidate")]
-    to: Option<String>,
-    leader: Option<String>,
-    scheduled_at: Option<String>,
-    allow_data_loss: bool,
-    force: bool,
-    dry_run: bool,
-}
-
-/// Body of `/reinitialize`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct Reinitialize {
-    member: Option<String>,
-    force: bool,
-}
-
-/// Body of `/verify`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct Verify {
-    member: Option<String>,
-}
-
-/// Body of `/restore`.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Restore {
-    to: RestoreWish,
-    #[serde(default)]
-    founding: Option<String>,
-    #[serde(default)]
-    dry_run: bool,
-}
-
-/// Body of `/recover`.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Recover {
-    member: String,
-    lost: Vec<String>,
-    #[serde(default)]
-    dry_run: bool,
-}
-
-/// Body of `/hand-over`.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct HandOver {
-    to: String,
-    #[serde(default)]
-    dry_run: bool,
-}
-
-/// Body of `/take-back`.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TakeBack {
-    epoch: Epoch,
-}
-
 /// The action that `POST path` asks for; `None` when there is no such path.
 pub(crate) fn action(path: &str, body: Value, backend: &dyn Backend, query: &Query) -> Result<Option<Action>, ActError> {
     // Not in the body: older agents refuse words that they do not know.
     let (dry_run, take_over) = (flag(query, "dry_run"), flag(query, "take_over"));
     Ok(Some(match path {
         "/switchover" => {
-            let change: Change = read(body)?;
+            let change: ChangePrimary = read(body)?;
             if change.allow_data_loss {
                 return Err(ActError::Invalid("a switchover never loses data: use /failover for allow_data_loss".to_owned()));
             }
-            let to = change.target(&backend.cluster())?;
+            let to = target(&change, &backend.cluster())?;
             Action::Switchover { to, force: change.force, take_over, dry_run: dry_run || change.dry_run }
         }
         "/failover" => {
-            let change: Change = read(body)?;
-            let to = change.target(&backend.cluster())?;
+            let change: ChangePrimary = read(body)?;
+            let to = target(&change, &backend.cluster())?;
             let (allow_data_loss, dry_run) = (change.allow_data_loss, dry_run || change.dry_run);
             Action::Failover { to, allow_data_loss, take_over, dry_run }
         }
@@ -188,20 +122,16 @@ fn named(cluster: &ClusterView, name: &str) -> Result<MemberId, ActError> {
     })
 }
 
-// === impl Change ===
-
-impl Change {
-    fn target(&self, cluster: &ClusterView) -> Result<Option<MemberId>, ActError> {
-        if self.scheduled_at.is_some() {
-            return Err(ActError::Invalid("scheduled_at is not supported: send the request when it should run".to_owned()));
-        }
-        if let Some(leader) = &self.leader
-            && Some(named(cluster, leader)?) != cluster.primary
-        {
-            return Err(ActError::Conflict(format!("'{leader}' is not the primary: check the cluster status")));
-        }
-        self.to.as_deref().map(|name| named(cluster, name)).transpose()
+fn target(change: &ChangePrimary, cluster: &ClusterView) -> Result<Option<MemberId>, ActError> {
+    if change.scheduled_at.is_some() {
+        return Err(ActError::Invalid("scheduled_at is not supported: send the request when it should run".to_owned()));
     }
+    if let Some(leader) = &change.leader
+        && Some(named(cluster, leader)?) != cluster.primary
+    {
+        return Err(ActError::Conflict(format!("'{leader}' is not the primary: check the cluster status")));
+    }
+    change.to.as_deref().map(|name| named(cluster, name)).transpose()
 }
 
 #[cfg(test)]

@@ -4,10 +4,10 @@ use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
 use regent_client::Method;
-use regent_core::Reason;
+use regent_core::requests::{ChangePrimary, Recover, Reinitialize};
 use regent_core::state::{AppointReason, HistoryEntry, Outcome};
 use regent_core::view::{ClusterView, MemberView};
-use regent_core::{EngineKind, MemberId};
+use regent_core::{EngineKind, MemberId, Reason};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -30,17 +30,16 @@ pub(crate) async fn switchover(client: &Client, change: &Change, output: Output)
 }
 
 fn hand_over(change: &Change, dry_run: bool) -> Value {
-    let mut body = json!({ "to": change.to, "dry_run": dry_run });
-    if change.force {
-        // Older agents do not know the word.
-        body["force"] = json!(true);
-    }
-    body
+    json!(ChangePrimary { to: change.to.clone(), force: change.force, dry_run, ..ChangePrimary::default() })
+}
+
+fn fail_over(change: &Change, dry_run: bool, allow_data_loss: bool) -> Value {
+    json!(ChangePrimary { to: change.to.clone(), allow_data_loss, dry_run, ..ChangePrimary::default() })
 }
 
 /// Change of primary without the old one's help.
 pub(crate) async fn failover(client: &Client, change: &Change, allow_loss: bool, output: Output) -> Result<(), Failure> {
-    let body = json!({ "to": change.to, "dry_run": change.dry_run, "allow_data_loss": allow_loss });
+    let body = fail_over(change, change.dry_run, allow_loss);
     appoint(client, ("failover", "/failover"), change, &body, output).await
 }
 
@@ -58,7 +57,7 @@ pub(crate) async fn take_over(
         return take_over_rows(&client.patient(ANSWERED), &view, change, (lost, when_possible), output).await;
     }
     if lost {
-        let body = json!({ "to": change.to, "dry_run": change.dry_run, "allow_data_loss": true });
+        let body = fail_over(change, change.dry_run, true);
         return appoint(client, ("take-over", "/failover?take_over"), change, &body, output).await;
     }
     if when_possible {
@@ -104,7 +103,7 @@ async fn take_over_rows(
     let path = if lost { "/failover?take_over" } else { TAKE_OVER.1 };
     if !change.dry_run && !change.yes && !when_possible {
         // Nobody is asked about what cannot be done.
-        client.change(Method::POST, path, &json!({ "dry_run": true, "allow_data_loss": lost })).await?;
+        client.change(Method::POST, path, &fail_over(change, true, lost)).await?;
     }
     if !change.dry_run {
         let loss = if lost { " Acknowledged writes may be lost." } else { "" };
@@ -113,7 +112,7 @@ async fn take_over_rows(
     if when_possible {
         until_possible(client, change).await?;
     }
-    let done = client.change(Method::POST, path, &json!({ "dry_run": change.dry_run, "allow_data_loss": lost })).await?;
+    let done = client.change(Method::POST, path, &fail_over(change, change.dry_run, lost)).await?;
     let next = ". Next: point clients to this cluster's routers, stop the source permanently, and remove `move_in` from the \
          configuration.";
     crate::print(output, &done, || {
@@ -153,7 +152,8 @@ pub(crate) async fn pause(client: &Client, paused: bool, output: Output) -> Resu
 /// Copy the data of a replica anew.
 pub(crate) async fn reinit(client: &Client, member: &str, force: bool, yes: bool, output: Output) -> Result<(), Failure> {
     confirm(yes, &format!("Reclone {member}? Data that only this member holds will be lost."))?;
-    let value = client.change(Method::POST, "/reinitialize", &json!({ "member": member, "force": force })).await?;
+    let value =
+        client.change(Method::POST, "/reinitialize", &json!(Reinitialize { member: Some(member.to_owned()), force })).await?;
     crate::print(output, &value, || format!("{member} is being recloned: see its progress with 'regentctl watch'"))
 }
 
@@ -171,7 +171,7 @@ pub(crate) async fn recover(client: &Client, member: &str, dry_run: bool, yes: b
             &format!("Are {others} permanently lost, never to be started again? Data that only they hold will be lost."),
         )?;
     }
-    let body = json!({ "member": left.to_string(), "lost": lost, "dry_run": dry_run });
+    let body = json!(Recover { member: left.to_string(), lost, dry_run });
     let value = client.change(Method::POST, "/recover", &body).await?;
     let next = "if it was not the primary, run 'regentctl failover --allow-data-loss'. Then start the others with empty directories \
          to rejoin them";

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use regent_client::Method;
 use regent_core::backup::{BackupStatus, RestoreStatus, RestoreWish, maker};
+use regent_core::requests;
 use regent_core::view::{ClusterView, MemberView};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -41,15 +42,9 @@ pub(crate) async fn run(client: &Client, wish: &Restore, output: Output) -> Resu
         return crate::print(output, &status, || shown(&status));
     };
     let ends = matches!(to, RestoreWish::Done | RestoreWish::Undo);
-    // Older agents know no `founding`, and refuse it.
-    let mut wanted = json!({ "to": to });
-    if let Some(founding) = &wish.founding {
-        wanted["founding"] = json!(founding);
-    }
+    let request = |dry_run| json!(requests::Restore { to: to.clone(), founding: wish.founding.clone(), dry_run });
     if !ends {
-        let mut checks = wanted.clone();
-        checks["dry_run"] = json!(true);
-        let plan = there.change(Method::POST, "/restore", &checks).await?;
+        let plan = there.change(Method::POST, "/restore", &request(true)).await?;
         if wish.dry_run {
             return crate::print(output, &plan, || words(&plan));
         }
@@ -64,7 +59,7 @@ pub(crate) async fn run(client: &Client, wish: &Restore, output: Output) -> Resu
         _ => format!("Restore {} to this target? Later writes are kept on {} until --done.", view.name, by.name),
     };
     confirm(wish.yes, &question)?;
-    let begun = there.change(Method::POST, "/restore", &wanted).await?;
+    let begun = there.change(Method::POST, "/restore", &request(false)).await?;
     if wish.no_wait || to == RestoreWish::Done || begun["result"].is_null() {
         return crate::print(output, &begun, || words(&begun));
     }
@@ -137,7 +132,7 @@ async fn done(client: &Client, view: &ClusterView, wish: &Restore, output: Outpu
     for member in &view.members {
         let there = client.to(&[&member.api_address]);
         if there.get::<BackupStatus>("/backups").await.is_ok_and(|status| status.kept) {
-            let answer = there.change(Method::POST, "/restore", &json!({ "to": RestoreWish::Done })).await?;
+            let answer = there.change(Method::POST, "/restore", &json!(requests::Restore::from(RestoreWish::Done))).await?;
             crate::print(output, &answer, || format!("{}: {}", member.name, words(&answer)))?;
         }
     }

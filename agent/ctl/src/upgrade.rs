@@ -3,6 +3,7 @@
 
 use regent_client::Method;
 use regent_core::backup::{RestoreWish, UpgradeStep, maker};
+use regent_core::requests::Restore;
 use serde_json::json;
 
 use crate::args::{Output, Upgrade};
@@ -23,7 +24,8 @@ pub(crate) async fn run(client: &Client, wish: &Upgrade, output: Output) -> Resu
     };
     let there = client.to(&[&by.api_address]);
     let to = RestoreWish::Upgrade(if wish.rehearse { UpgradeStep::Rehearse } else { UpgradeStep::Begin });
-    let plan = there.change(Method::POST, "/restore", &json!({ "to": to, "dry_run": true })).await?;
+    let request = |dry_run| json!(Restore { to: to.clone(), founding: None, dry_run });
+    let plan = there.change(Method::POST, "/restore", &request(true)).await?;
     if wish.dry_run {
         return crate::print(output, &plan, || words(&plan));
     }
@@ -34,7 +36,7 @@ pub(crate) async fn run(client: &Client, wish: &Upgrade, output: Output) -> Resu
         let question = format!("Upgrade {} on {} now? Writes are unavailable meanwhile.", view.name, by.name);
         confirm(wish.yes, &question)?;
     }
-    let begun = there.change(Method::POST, "/restore", &json!({ "to": to })).await?;
+    let begun = there.change(Method::POST, "/restore", &request(false)).await?;
     if wish.no_wait {
         return crate::print(output, &begun, || words(&begun));
     }

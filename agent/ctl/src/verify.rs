@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use regent_client::Method;
-use regent_core::MemberId;
 use regent_core::message::Role;
 use regent_core::verify::VerifyView;
 use regent_core::view::{ClusterView, MemberView};
+use regent_core::{MemberId, requests};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -41,7 +41,9 @@ pub(crate) async fn run(
     let only = member.map(|member| find(&view, member).map(|member| member.id)).transpose()?;
     if now || wait.is_some() {
         let before = view;
-        let begun = client.change(Method::POST, "/verify", &json!({ "member": only.map(|only| only.to_string()) })).await?;
+        let begun = client
+            .change(Method::POST, "/verify", &json!(requests::Verify { member: only.map(|only| only.to_string()) }))
+            .await?;
         for failed in begun["failed"].as_array().into_iter().flatten() {
             eprintln!("regentctl: {}", failed.as_str().unwrap_or_default());
         }

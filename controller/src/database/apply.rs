@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use kube::{Client, ResourceExt};
 use regent_core::backup::{RestoreWish, UpgradeStep};
+use regent_core::requests;
 use serde_json::{Value, json};
 
 use super::backup::{Backup, BackupState};
@@ -206,12 +207,14 @@ impl StepContext<'_> {
                     .await
                     .map(drop)?;
             }
-            Step::HandOver { pod, to } => self.reach.ask(pod, "/switchover", &json!({ "to": to })).await.map(drop)?,
-            Step::BringBack { pod, to } => return Ok(self.reach.ask(pod, "/restore", &json!({ "to": to })).await?),
-            Step::Upgrade { pod, step } => {
-                self.reach.ask(pod, "/restore", &json!({ "to": RestoreWish::Upgrade(*step) })).await.map(drop)?;
+            Step::HandOver { pod, to } => self.reach.ask(pod, "/switchover", &switchover_to(to.clone())).await.map(drop)?,
+            Step::BringBack { pod, to } => {
+                return Ok(self.reach.ask(pod, "/restore", &json!(requests::Restore::from(to.clone()))).await?);
             }
-            Step::MakeWay { pod, to } => self.reach.ask(pod, "/switchover", &json!({ "to": to })).await.map(drop)?,
+            Step::Upgrade { pod, step } => {
+                self.reach.ask(pod, "/restore", &json!(requests::Restore::from(RestoreWish::Upgrade(*step)))).await.map(drop)?;
+            }
+            Step::MakeWay { pod, to } => self.reach.ask(pod, "/switchover", &switchover_to(Some(to.clone()))).await.map(drop)?,
             Step::Renew { pod, account, told, keep_s } => self.renew(pod, *account, told, *keep_s).await?,
             Step::Save { backup, pod, now } => {
                 self.reach.ask(pod, "/backups", &json!({})).await?;
@@ -266,6 +269,10 @@ impl StepContext<'_> {
     fn backups(&self) -> Api<Backup> {
         Api::namespaced(self.client.clone(), self.namespace)
     }
+}
+
+fn switchover_to(to: Option<String>) -> Value {
+    json!(requests::ChangePrimary { to, ..Default::default() })
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The objects of one database, as the chart `regent-database` makes them: account, network policy, StatefulSet. Regent's webhook and the
 //! controller of clusters do the rest, as for any StatefulSet.
 
+use regent_core::pod_env;
 use serde_json::{Map, Value, json};
 
 use super::connection::{Account, print};
@@ -22,8 +23,8 @@ pub const MEMBERS: &str = "regent.dev/members";
 /// Volume with the scripts of the first start.
 pub const SCHEMA: &str = "first-schema";
 /// Variables of the server's container that the agent reads: accounts that it makes beside the application's.
-pub const OWNER: &str = "REGENT_APP_OWNER";
-const READER: &str = "REGENT_APP_READER";
+pub const OWNER: &str = pod_env::APP_OWNER;
+const READER: &str = pod_env::APP_READER;
 /// Key of the script by which older databases got their account that only reads.
 const READER_SCRIPT: &str = "accounts.sql";
 const INSTANCE: &str = "app.kubernetes.io/instance";

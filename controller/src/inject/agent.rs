@@ -1,6 +1,6 @@
 //! The parts that are added: containers, volumes, security contexts, as the API server wants them.
 
-use regent_core::EngineKind;
+use regent_core::{EngineKind, pod_env};
 use serde_json::{Map, Value, json};
 
 use super::adoption::Adoption;
@@ -278,41 +278,41 @@ pub(crate) fn agent(facts: &Facts, options: &Options, pod: &PodContext, own_raft
 fn env(facts: &Facts, options: &Options, pod: &PodContext) -> Vec<Value> {
     let slice_port = facts.slice_port.unwrap_or(options.slice_port);
     let mut set: Vec<(&str, String)> = vec![
-        ("REGENT_CLUSTER", facts.cluster.to_string()),
-        ("REGENT_ENGINE", facts.engine.to_string()),
-        ("REGENT_DATA_DIR", data_dir(facts)),
-        ("REGENT_RUN_DIR", RUN_DIR.to_owned()),
-        ("REGENT_STATE_DIR", STATE_DIR.to_owned()),
-        ("REGENT_EXCHANGE_DIR", format!("{STATE_DIR}/{EXCHANGE}")),
-        ("REGENT_SECRET_DIR", SECRET_DIR.to_owned()),
+        (pod_env::CLUSTER, facts.cluster.to_string()),
+        (pod_env::ENGINE, facts.engine.to_string()),
+        (pod_env::DATA_DIR, data_dir(facts)),
+        (pod_env::RUN_DIR, RUN_DIR.to_owned()),
+        (pod_env::STATE_DIR, STATE_DIR.to_owned()),
+        (pod_env::EXCHANGE_DIR, format!("{STATE_DIR}/{EXCHANGE}")),
+        (pod_env::SECRET_DIR, SECRET_DIR.to_owned()),
         // For `kubectl exec … /regentctl switchover`: who may do that may read the token anyway.
         ("REGENTCTL_TOKEN_FILE", format!("{SECRET_DIR}/token")),
-        ("REGENT_SUPERVISOR_SOCKET", SOCKET.to_owned()),
-        ("REGENT_DB_PORT", facts.port.to_string()),
-        ("REGENT_SUBDOMAIN", pod.subdomain.clone()),
-        ("REGENT_GRACE_SECONDS", pod.grace_seconds.to_string()),
-        ("REGENT_SLICE_PORT", slice_port.as_str().to_owned()),
-        ("REGENT_REPOINT", facts.repoint.as_str().to_owned()),
-        ("REGENT_TOKEN_NEEDS_TLS", (!facts.plain_token).to_string()),
+        (pod_env::SUPERVISOR_SOCKET, SOCKET.to_owned()),
+        (pod_env::DB_PORT, facts.port.to_string()),
+        (pod_env::SUBDOMAIN, pod.subdomain.clone()),
+        (pod_env::GRACE_SECONDS, pod.grace_seconds.to_string()),
+        (pod_env::SLICE_PORT, slice_port.as_str().to_owned()),
+        (pod_env::REPOINT, facts.repoint.as_str().to_owned()),
+        (pod_env::TOKEN_NEEDS_TLS, (!facts.plain_token).to_string()),
         ("REGENT_LOG_FORMAT", "json".to_owned()),
     ];
     if agents_own(facts).is_some() {
-        set.push(("REGENT_SUPERVISOR_USER", facts.account.uid.to_string()));
+        set.push((pod_env::SUPERVISOR_USER, facts.account.uid.to_string()));
     }
     if facts.engine != EngineKind::Postgres {
-        set.push(("REGENT_ADMIN_PORT", names::ADMIN_PORT.to_string()));
+        set.push((pod_env::ADMIN_PORT, names::ADMIN_PORT.to_string()));
     }
     if let Some(seconds) = options.proxies_sync_seconds {
-        set.push(("REGENT_PROXIES_SYNC_SECONDS", seconds.to_string()));
+        set.push((pod_env::PROXIES_SYNC_SECONDS, seconds.to_string()));
     }
     if let Some(settings) = &facts.settings {
-        set.push(("REGENT_SETTINGS", settings.clone()));
+        set.push((pod_env::SETTINGS, settings.clone()));
     }
     if let Some(percent) = &facts.verify_percent {
-        set.push(("REGENT_VERIFY_PERCENT", percent.clone()));
+        set.push((pod_env::VERIFY_PERCENT, percent.clone()));
     }
     if !facts.server_settings.is_empty() {
-        set.push(("REGENT_SERVER_SETTINGS", json!(facts.server_settings).to_string()));
+        set.push((pod_env::SERVER_SETTINGS, json!(facts.server_settings).to_string()));
     }
     let mut env: Vec<Value> = set.into_iter().map(|(name, value)| json!({ "name": name, "value": literal(&value) })).collect();
     env.extend(facts.given.env.iter().cloned());

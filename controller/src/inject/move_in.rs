@@ -1,5 +1,6 @@
 //! Online migration: the user's Secret with the address and admin credentials of the source server.
 
+use regent_core::pod_env;
 use serde_json::{Value, json};
 
 use super::variables::InheritedVariables;
@@ -16,10 +17,10 @@ const FOLDER: &str = "/etc/regent/move-in";
 /// Tells the agent where it is, and who the first member is.
 pub(crate) fn give(given: &mut InheritedVariables, secret: Option<&str>, first_id: Option<u32>) {
     if secret.is_some() {
-        given.env.push(json!({ "name": "REGENT_MOVE_IN", "value": FOLDER }));
+        given.env.push(json!({ "name": pod_env::MOVE_IN, "value": FOLDER }));
         given.mounts.push(json!({ "name": VOLUME, "mountPath": FOLDER, "readOnly": true }));
     }
-    given.env.extend(first_id.map(|id| json!({ "name": "REGENT_FIRST_ID", "value": id.to_string() })));
+    given.env.extend(first_id.map(|id| json!({ "name": pod_env::FIRST_ID, "value": id.to_string() })));
 }
 
 /// Once the cluster serves it does without the Secret. Before, the first agent waits for it.

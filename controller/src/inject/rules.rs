@@ -1,6 +1,6 @@
 //! The user's Secret with client authentication rules. The agent reloads them when they change.
 
-use regent_core::EngineKind;
+use regent_core::{EngineKind, pod_env};
 use serde_json::{Value, json};
 
 use super::refusal::Refusal;
@@ -23,7 +23,7 @@ pub(crate) fn give(given: &mut InheritedVariables, engine: EngineKind, secret: O
         );
         return Err(Refusal::BadAnnotation { name: SECRET, value: secret.to_owned(), wanted });
     }
-    given.env.push(json!({ "name": "REGENT_CLIENT_RULES", "value": FOLDER }));
+    given.env.push(json!({ "name": pod_env::CLIENT_RULES, "value": FOLDER }));
     given.mounts.push(json!({ "name": VOLUME, "mountPath": FOLDER, "readOnly": true }));
     Ok(())
 }

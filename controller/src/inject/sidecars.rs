@@ -8,14 +8,13 @@
 //!   regent-install ─► regent-restore (ends) ─► regent-home (ends) ─► regent-archive (runs on) ─► regent-agent, database
 //! ```
 
-use regent_core::EngineKind;
+use regent_core::{EngineKind, pod_env};
 use serde_json::{Map, Value, json};
 
 use super::adoption::Adoption;
-use super::agent;
 use super::backup::{self, BackupPolicy, BackupRepository, Origin};
 use super::facts::Facts;
-use super::{move_in, older, resources, trial};
+use super::{agent, move_in, older, resources, trial};
 
 /// Stores the log, and makes backups.
 pub(crate) const ARCHIVE: &str = "regent-archive";
@@ -70,7 +69,7 @@ pub(crate) fn add(spec: &mut Value, facts: &Facts) {
         Some(Adoption::Adopt) => {
             let mut made = with_notes(beside(spec, facts, ADOPT, &json!([REGENT, "adopt", "--kubernetes"])));
             if !facts.old_arguments.is_empty() {
-                set(&mut made, "REGENT_OLD_ARGUMENTS", &json!(facts.old_arguments).to_string());
+                set(&mut made, pod_env::OLD_ARGUMENTS, &json!(facts.old_arguments).to_string());
             }
             made
         }
@@ -97,7 +96,7 @@ fn with_notes(mut made: Value) -> Value {
             notes
         }));
     }
-    instead(&mut made, "REGENT_EXCHANGE_DIR", NOTES);
+    instead(&mut made, pod_env::EXCHANGE_DIR, NOTES);
     made
 }
 
@@ -122,7 +121,7 @@ fn archive(spec: &mut Value, facts: &Facts, kept: &BackupPolicy) {
     }
     let mut made = beside(spec, facts, ARCHIVE, &json!([REGENT, "archive", "--kubernetes"]));
     made["restartPolicy"] = json!("Always");
-    set(&mut made, "REGENT_BACKUP", &settings.to_string());
+    set(&mut made, pod_env::BACKUP, &settings.to_string());
     let resources = resources::fit(spec, &sized(facts, kept), false);
     resources::raise(spec, &resources);
     made["resources"] = resources;
@@ -161,8 +160,8 @@ fn beside(spec: &Value, facts: &Facts, name: &str, command: &Value) -> Value {
     made.insert("volumeMounts".to_owned(), mounts.into_iter().filter_map(|mount| seen(mount, name == ARCHIVE)).collect());
     made.insert("terminationMessagePolicy".to_owned(), json!("FallbackToLogsOnError"));
     let mut made = Value::Object(made);
-    instead(&mut made, "REGENT_SUPERVISOR_SOCKET", SOCKET);
-    set(&mut made, "REGENT_SERVER_COMMAND", &json!(facts.program).to_string());
+    instead(&mut made, pod_env::SUPERVISOR_SOCKET, SOCKET);
+    set(&mut made, pod_env::SERVER_COMMAND, &json!(facts.program).to_string());
     made
 }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
+use regent_core::pod_env;
 use serde_json::{Value, json};
 
 use super::agent::{AGENT, BIN, FOLDER, HOME, INSTALL, SECRET, STATE};
@@ -50,8 +51,8 @@ pub(crate) fn trial(live: &Pod, id: &str, claim: &Value) -> Result<Value, String
     for field in SAME.iter().filter(|field| !database[**field].is_null()) {
         container[*field] = database[*field].clone();
     }
-    instead(&mut container, "REGENT_SUPERVISOR_SOCKET", SOCKET);
-    set(&mut container, "REGENT_SERVER_COMMAND", &json!(program).to_string());
+    instead(&mut container, pod_env::SUPERVISOR_SOCKET, SOCKET);
+    set(&mut container, pod_env::SERVER_COMMAND, &json!(program).to_string());
     let older = first(older::NAME).map(|older| carrier(older, &container["resources"], is_there));
     let prepares: Vec<Value> = [installer(&install)].into_iter().chain(older).collect();
     let mut pod = json!({

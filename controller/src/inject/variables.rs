@@ -1,6 +1,7 @@
 //! The image's own variables: account, password and database that the user already gave, for whoever initialises the cluster.
 
 use k8s_openapi::api::core::v1::{Container, EnvFromSource, VolumeMount};
+use regent_core::pod_env;
 use serde_json::{Value, json};
 
 use super::images::Variables;
@@ -53,16 +54,16 @@ const ROOT: &str = "a root account exists only if its password is set";
 pub(crate) fn given(container: &Container, variables: &Variables) -> InheritedVariables {
     let mut given = InheritedVariables::default();
     let wanted = [
-        ("REGENT_APP_USER", variables.user),
-        ("REGENT_APP_PASSWORD", variables.password),
-        ("REGENT_APP_DATABASE", variables.database),
-        ("REGENT_ROOT_PASSWORD", variables.root_password),
-        ("REGENT_ROOT_HOST", variables.root_host),
-        ("REGENT_INITDB_ARGS", variables.initdb_args),
+        (pod_env::APP_USER, variables.user),
+        (pod_env::APP_PASSWORD, variables.password),
+        (pod_env::APP_DATABASE, variables.database),
+        (pod_env::ROOT_PASSWORD, variables.root_password),
+        (pod_env::ROOT_HOST, variables.root_host),
+        (pod_env::INITDB_ARGS, variables.initdb_args),
         // Of no image's: accounts beside the application's.
-        ("REGENT_APP_OWNER", &["REGENT_APP_OWNER"]),
+        (pod_env::APP_OWNER, &[pod_env::APP_OWNER]),
         ("REGENT_APP_OWNER_PASSWORD", &["REGENT_APP_OWNER_PASSWORD"]),
-        ("REGENT_APP_READER", &["REGENT_APP_READER"]),
+        (pod_env::APP_READER, &[pod_env::APP_READER]),
         ("REGENT_APP_READER_PASSWORD", &["REGENT_APP_READER_PASSWORD"]),
     ];
     for (ours, theirs) in wanted {
@@ -80,7 +81,7 @@ pub(crate) fn given(container: &Container, variables: &Variables) -> InheritedVa
         given.warnings.push(format!("scripts in {} are not run: mount them at {INIT_SCRIPTS} itself", mount.mount_path));
     }
     // They run in the database's container: those that the image brings along are found there, too.
-    given.env.push(json!({ "name": "REGENT_INIT_SCRIPTS", "value": INIT_SCRIPTS }));
+    given.env.push(json!({ "name": pod_env::INIT_SCRIPTS, "value": INIT_SCRIPTS }));
     given
 }
 

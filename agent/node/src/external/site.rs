@@ -21,6 +21,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use regent_certs::SignedBy;
 use regent_client::{Connection, Method, Reply, Request};
 use regent_core::line::Line;
+use regent_core::requests::{HandOver, TakeBack};
 use regent_core::standby::{self, OtherSite, serving};
 use regent_core::state::HandedOver;
 use regent_core::view::ClusterView;
@@ -282,7 +283,7 @@ impl Site {
         ensure!(permit.holds().await, "this agent is no longer the coordinator");
         let patience = if before.engine == Some(EngineKind::Postgres) { STOPS } else { CHANGES };
         let until = Instant::now() + patience;
-        let begun = self.change("/hand-over", &json!({ "to": heir })).await?;
+        let begun = self.change("/hand-over", &json!(HandOver { to: heir.to_owned(), dry_run: false })).await?;
         // A member that lags behind may tell of a change before this one.
         let ends: Epoch = serde_json::from_value(begun["epoch"].clone()).context("the other site's last epoch")?;
         loop {
@@ -300,7 +301,7 @@ impl Site {
 
     /// Why it would not stop now.
     pub async fn refusal(&self, heir: &str) -> Option<String> {
-        let asked = self.change("/hand-over", &json!({ "to": heir, "dry_run": true })).await;
+        let asked = self.change("/hand-over", &json!(HandOver { to: heir.to_owned(), dry_run: true })).await;
         asked.err().map(|error| format!("{error:#}"))
     }
 
@@ -312,7 +313,7 @@ impl Site {
     pub async fn take_back(&self, heir: &str, permit: &dyn Permit) -> anyhow::Result<()> {
         let Some(epoch) = standby::stopped_for(&self.look().await?, heir) else { return Ok(()) };
         ensure!(permit.holds().await, "this agent is no longer the coordinator");
-        self.change("/take-back", &json!({ "epoch": epoch })).await.map(drop)
+        self.change("/take-back", &json!(TakeBack { epoch })).await.map(drop)
     }
 
     /// Asked of one after the other until one has taken it. Each such change carries the epoch that it is for.

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use accounts::Accounts;
 use anyhow::Context as _;
 use reader::Reader;
-use regent_core::EngineKind;
 use regent_core::settings::FirstSettings;
+use regent_core::{EngineKind, pod_env};
 use regent_kube::{Pod, Repoint};
 
 use crate::config::{Backup, MoveIn, default_verify_percent};
@@ -92,41 +92,41 @@ impl Environment {
     pub(super) fn read(get: &dyn Fn(&str) -> Option<String>) -> Result<Self, EnvironmentError> {
         let mut reader = Reader { get, problems: Vec::new() };
         let pod = reader.pod();
-        let engine = reader.parsed("REGENT_ENGINE", None, EngineKind::Mysql);
-        let port = reader.parsed("REGENT_DB_PORT", None, 0);
+        let engine = reader.parsed(pod_env::ENGINE, None, EngineKind::Mysql);
+        let port = reader.parsed(pod_env::DB_PORT, None, 0);
         let environment = Self {
-            cluster: reader.needed("REGENT_CLUSTER"),
+            cluster: reader.needed(pod_env::CLUSTER),
             ordinal: reader.ordinal(&pod.name),
             pod,
-            repoint: reader.parsed("REGENT_REPOINT", Some("endpointSlice"), Repoint::default()),
+            repoint: reader.parsed(pod_env::REPOINT, Some("endpointSlice"), Repoint::default()),
             slice_port: reader.slice_port(port),
-            state_dir: reader.path("REGENT_STATE_DIR", STATE_DIR),
-            exchange: reader.optional("REGENT_EXCHANGE_DIR").map(PathBuf::from),
+            state_dir: reader.path(pod_env::STATE_DIR, STATE_DIR),
+            exchange: reader.optional(pod_env::EXCHANGE_DIR).map(PathBuf::from),
             engine,
-            data_dir: reader.needed("REGENT_DATA_DIR").into(),
-            run_dir: reader.path("REGENT_RUN_DIR", "/run/regent/db"),
-            socket: reader.path("REGENT_SUPERVISOR_SOCKET", "/run/regent/supervisor.sock"),
-            secrets: reader.path("REGENT_SECRET_DIR", "/etc/regent/secret"),
+            data_dir: reader.needed(pod_env::DATA_DIR).into(),
+            run_dir: reader.path(pod_env::RUN_DIR, "/run/regent/db"),
+            socket: reader.path(pod_env::SUPERVISOR_SOCKET, "/run/regent/supervisor.sock"),
+            secrets: reader.path(pod_env::SECRET_DIR, "/etc/regent/secret"),
             port,
-            admin_port: reader.parsed("REGENT_ADMIN_PORT", Some(&ADMIN_PORT.to_string()), 0),
-            subdomain: reader.needed("REGENT_SUBDOMAIN"),
-            settings: reader.json("REGENT_SETTINGS"),
-            server_settings: reader.json("REGENT_SERVER_SETTINGS"),
+            admin_port: reader.parsed(pod_env::ADMIN_PORT, Some(&ADMIN_PORT.to_string()), 0),
+            subdomain: reader.needed(pod_env::SUBDOMAIN),
+            settings: reader.json(pod_env::SETTINGS),
+            server_settings: reader.json(pod_env::SERVER_SETTINGS),
             accounts: reader.accounts(engine),
-            root_host: reader.optional("REGENT_ROOT_HOST").unwrap_or_else(|| "%".to_owned()),
-            initdb_args: reader.optional("REGENT_INITDB_ARGS").unwrap_or_default(),
-            init_scripts: reader.optional("REGENT_INIT_SCRIPTS").map(PathBuf::from),
-            move_in: reader.optional("REGENT_MOVE_IN").map(PathBuf::from),
-            first_id: reader.parsed("REGENT_FIRST_ID", Some("1"), 1),
-            client_rules: reader.optional("REGENT_CLIENT_RULES").map(PathBuf::from),
+            root_host: reader.optional(pod_env::ROOT_HOST).unwrap_or_else(|| "%".to_owned()),
+            initdb_args: reader.optional(pod_env::INITDB_ARGS).unwrap_or_default(),
+            init_scripts: reader.optional(pod_env::INIT_SCRIPTS).map(PathBuf::from),
+            move_in: reader.optional(pod_env::MOVE_IN).map(PathBuf::from),
+            first_id: reader.parsed(pod_env::FIRST_ID, Some("1"), 1),
+            client_rules: reader.optional(pod_env::CLIENT_RULES).map(PathBuf::from),
             // A pod of an older controller says nothing, and that one knows no TLS.
-            token_needs_tls: reader.parsed("REGENT_TOKEN_NEEDS_TLS", Some("false"), false),
-            grace_seconds: reader.parsed("REGENT_GRACE_SECONDS", Some("30"), 30),
-            proxies_sync_seconds: reader.parsed("REGENT_PROXIES_SYNC_SECONDS", Some("1"), 1),
-            verify_percent: reader.parsed("REGENT_VERIFY_PERCENT", Some("2"), default_verify_percent()),
-            command: reader.json("REGENT_SERVER_COMMAND"),
-            old_arguments: reader.json("REGENT_OLD_ARGUMENTS"),
-            backup: reader.json("REGENT_BACKUP"),
+            token_needs_tls: reader.parsed(pod_env::TOKEN_NEEDS_TLS, Some("false"), false),
+            grace_seconds: reader.parsed(pod_env::GRACE_SECONDS, Some("30"), 30),
+            proxies_sync_seconds: reader.parsed(pod_env::PROXIES_SYNC_SECONDS, Some("1"), 1),
+            verify_percent: reader.parsed(pod_env::VERIFY_PERCENT, Some("2"), default_verify_percent()),
+            command: reader.json(pod_env::SERVER_COMMAND),
+            old_arguments: reader.json(pod_env::OLD_ARGUMENTS),
+            backup: reader.json(pod_env::BACKUP),
         };
         if reader.problems.is_empty() { Ok(environment) } else { Err(EnvironmentError(reader.problems)) }
     }

@@ -21,6 +21,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use anyhow::Context as _;
+use regent_core::pod_env;
 use regent_sys::file::with_suffix;
 use rustix::fs::{Access, CWD, RenameFlags, access, renameat_with};
 use rustix::io::Errno;
@@ -28,7 +29,7 @@ use rustix::io::Errno;
 use crate::state::exchange;
 
 /// The user of the supervisor beside this agent, where it is another one's; the injection webhook says it.
-pub(crate) const SUPERVISOR: &str = "REGENT_SUPERVISOR_USER";
+pub(crate) const SUPERVISOR: &str = pod_env::SUPERVISOR_USER;
 
 /// In a folder that is not whole yet: the name of the one beside it that has the rest.
 const REST: &str = ".rest";

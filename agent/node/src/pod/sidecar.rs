@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use regent_core::Reason;
+use regent_core::{Reason, pod_env};
 use regent_engine::Holdings;
 use regent_kube::access::Source;
 use regent_kube::events::{Happening, tell};
@@ -66,7 +66,7 @@ fn made() -> anyhow::Result<Config> {
 
 /// The agent's directory, whatever else is wrong.
 pub fn state_dir() -> PathBuf {
-    std::env::var_os("REGENT_STATE_DIR").map_or_else(|| STATE_DIR.into(), PathBuf::from)
+    std::env::var_os(pod_env::STATE_DIR).map_or_else(|| STATE_DIR.into(), PathBuf::from)
 }
 
 /// Whether this pod's member founds the cluster, and has no data yet. Waits for the API server only where that may be.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use regent_core::EngineKind;
+use regent_core::{EngineKind, pod_env};
 use regent_engine::Secret;
 use regent_sys::file::write_private;
 
@@ -74,9 +74,9 @@ impl Reader<'_> {
 
     /// The passwords: given, in a file, or the one made for the cluster.
     pub(super) fn accounts(&self, engine: EngineKind) -> Accounts {
-        let (user, database) = (self.optional("REGENT_APP_USER"), self.optional("REGENT_APP_DATABASE"));
-        let (given, root) = (self.given_password("REGENT_APP_PASSWORD"), self.given_password("REGENT_ROOT_PASSWORD"));
-        let made = || Password::File(self.path("REGENT_SECRET_DIR", "/etc/regent/secret").join("application"));
+        let (user, database) = (self.optional(pod_env::APP_USER), self.optional(pod_env::APP_DATABASE));
+        let (given, root) = (self.given_password(pod_env::APP_PASSWORD), self.given_password(pod_env::ROOT_PASSWORD));
+        let made = || Password::File(self.path(pod_env::SECRET_DIR, "/etc/regent/secret").join("application"));
         match user {
             // In PostgreSQL's images the password is the superuser's where no other user is named.
             None if engine == EngineKind::Postgres => Accounts::of_postgres(given.or(root), database),
@@ -91,7 +91,7 @@ impl Reader<'_> {
                     let password = self.given_password(&format!("{name}_PASSWORD"));
                     self.optional(name).map(|user| Other { user, password })
                 };
-                let (owner, reader) = (other("REGENT_APP_OWNER"), other("REGENT_APP_READER"));
+                let (owner, reader) = (other(pod_env::APP_OWNER), other(pod_env::APP_READER));
                 Accounts { application: Some(Application { user, database, password, owner, reader }), root, database: None }
             }
         }

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use regent_core::pod_env;
 use regent_kube::Pod;
 
 use super::READ_WRITE_PORT;
@@ -92,7 +93,7 @@ impl Reader<'_> {
     }
 
     pub(super) fn slice_port(&mut self, database: u16) -> u16 {
-        match self.optional("REGENT_SLICE_PORT").as_deref() {
+        match self.optional(pod_env::SLICE_PORT).as_deref() {
             None | Some("database") => database,
             Some("router") => READ_WRITE_PORT,
             Some(other) => {
