@@ -52,6 +52,10 @@ reasons! {
         "Look for a frozen process or a hung disk.";
     MemberUnreachable: "The Raft leader has no recent report from this agent.",
         "Check the agent and its peer port.";
+    ReplicaDisconnected: "A PostgreSQL replica could follow the primary, but is not streaming.",
+        "Check the replication password, and read the replica's server log.";
+    AgentAborted: "The agent exited with status 70, because it could not continue safely.",
+        "Read the logged reason. systemd or the kubelet restarts the agent.";
     DataTooNew: "A newer server version has changed the data directory.",
         "Run the newer version again, or reclone the member.";
     DataMismatch: "A table on this replica differs from the primary's.",

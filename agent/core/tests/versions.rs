@@ -128,16 +128,7 @@ fn mysql_servers_of_one_series_are_cloned_and_very_old_ones_only_by_their_equals
 /// `regent versions` prints it.
 #[test]
 #[allow(clippy::disallowed_methods, reason = "the core reads no files, its tests may")]
-fn where_the_documentation_has_a_table_of_versions_it_is_this_one() {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
-    let table = markdown();
-    let head = table.lines().next().unwrap();
-    for page in std::fs::read_dir(docs).unwrap().flatten() {
-        let text = std::fs::read_to_string(page.path()).unwrap_or_default();
-        assert!(
-            !text.contains(head) || text.contains(&table),
-            "{} has an old table: see `regent versions`",
-            page.path().display()
-        );
-    }
+fn the_support_matrix_has_this_table() {
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/support-matrix.md");
+    assert!(std::fs::read_to_string(page).unwrap().contains(&markdown()), "replace the table with that of `regent versions`");
 }

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use regent_core::MemberId;
 use regent_core::position::{Lsn, WalPosition};
+use regent_core::{MemberId, Reason};
 use tokio::time::Instant;
 
 use super::session::{Call, Lease, Target};
@@ -35,7 +35,7 @@ pub(super) enum Verdict {
 impl Verdict {
     pub(super) fn words(self) -> String {
         match self {
-            Self::CanFollow => "not connected to the primary".to_owned(),
+            Self::CanFollow => Reason::ReplicaDisconnected.tag("not connected to the primary"),
             Self::Diverged(why) | Self::Recycled(why) | Self::Unknown(why) => why,
         }
     }

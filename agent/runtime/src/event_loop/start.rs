@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow, bail};
 use regent_api::Metrics as Figures;
 use regent_consensus::{Consensus, Options, Timings};
 use regent_core::member::{Input, Member, MemberConfig, Record};
-use regent_core::{EngineKind, MemberId};
+use regent_core::{EngineKind, MemberId, Reason};
 use regent_engine::traits::DatabaseEngine;
 use regent_node::config::Config;
 use regent_node::disk_reserve;
@@ -322,7 +322,7 @@ fn watch_failure(consensus: &Consensus, shared: &Arc<Shared>) {
 
 /// Fences, and ends the process: a promise that cannot be kept must not be made.
 pub(crate) async fn die(shared: &Shared, reason: &str) -> ! {
-    tracing::error!(reason, "The agent cannot continue; fencing the server");
+    tracing::error!(reason, "{}", Reason::AgentAborted.tag("The agent cannot continue; fencing the server"));
     if shared.host.get().is_some() {
         crate::server::ops::kill(shared).await;
     }

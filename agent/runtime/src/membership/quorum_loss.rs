@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::future::join_all;
-use regent_core::{MemberId, quorum_loss};
+use regent_core::{MemberId, Reason, quorum_loss};
 use regent_node::config::Config;
 use regent_sys::file::write_private;
 use serde::{Deserialize, Serialize};
@@ -77,7 +77,7 @@ impl LostMembers {
                 die(&shared, why).await;
             }
             // A replica's server runs on: it may be the one that is promoted.
-            tracing::error!(why, "The agent ends");
+            tracing::error!(why, "{}", Reason::AgentAborted.tag("The agent ends"));
             std::process::exit(70)
         });
         Ok(())

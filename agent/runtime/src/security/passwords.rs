@@ -38,7 +38,7 @@ const ONE_BY_ONE: Duration = Duration::from_secs(3);
 /// A receiver that was to start anew is left alone for so long.
 const AGAIN: Duration = Duration::from_secs(20);
 /// How servers say that a receiver is not let in, in lower case.
-const REFUSED: [&str; 3] = ["denied", "password authentication failed", "not connected to the primary"];
+const REFUSED: [&str; 2] = ["denied", "password authentication failed"];
 
 /// What a change waits for, for people; empty when there is none.
 #[derive(Debug, Default)]
@@ -209,8 +209,11 @@ impl Rotation {
     /// In which words the primary does not let the local receiver in, if it does not.
     async fn refusal(&self) -> Result<Option<String>, EngineError> {
         let receiver = self.engine.status(SQL).await?.receiver;
-        let error = receiver.filter(|receiver| !receiver.connected).map(|receiver| receiver.error.to_lowercase());
-        Ok(error.filter(|error| REFUSED.iter().any(|words| error.contains(words))))
+        let error = receiver.filter(|receiver| !receiver.connected).map(|receiver| receiver.error);
+        // PostgreSQL does not tell why a receiver is not connected.
+        Ok(error.filter(|error| {
+            Reason::ReplicaDisconnected.is_in(error) || REFUSED.iter().any(|words| error.to_lowercase().contains(words))
+        }))
     }
 
     /// This member's place among the replicas.

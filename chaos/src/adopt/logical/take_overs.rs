@@ -54,7 +54,8 @@ impl Scene<'_> {
             until("one of both takes writes", async || {
                 let plan = regentctl(self.cluster, &["take-over", "--dry-run"])?;
                 is_taken = words(&plan).contains("has taken over already");
-                Ok(is_taken || plan.status.success())
+                ensure!(is_taken || plan.status.success(), "{}", words(&plan));
+                Ok(true)
             })
             .await?;
             if is_taken {
