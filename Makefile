@@ -68,151 +68,151 @@ build-demo:
 	@cargo build --profile $(BUILD) --locked -p regent -p regentctl -p regent-chaos
 
 soak: ROUNDS = 500
-soak: build ## the same for hours: ROUNDS=500, a line a round, REPORT=file.json at the end
+soak: build ## run the demo for hours (ROUNDS=500), print a line per round, and write REPORT=file.json
 	@$(CHAOS) soak $(OPTIONS)
 
 .PHONY: apps-demo kube-apps-demo
 APPS_OPTIONS = --engine $(ENGINE) --rounds $(ROUNDS) $(if $(FAULTS),--faults $(FAULTS)) $(if $(REPORT),--report $(REPORT)) $(ARGS)
 
 apps-demo kube-apps-demo: ROUNDS = 1
-apps-demo: build ## run stock connection pools through ROUNDS=1 of switchover, crash, frozen server, rolling restart and node loss (root)
+apps-demo: build ## test connection pools with ROUNDS=1 of switchover, crash, frozen server, rolling restart and node loss (root)
 	@$(CHAOS) apps --profile $(PROFILE) $(APPS_OPTIONS)
 
-kube-apps-demo: build ## the same through the primary Service of a real Kubernetes (root)
+kube-apps-demo: build ## run apps-demo through the primary Service on Kubernetes (root)
 	@chaos/kube/demo.sh --apps --name $(KUBE) $(APPS_OPTIONS)
 
 power: ROUNDS = 1
-power: build ## cut the power of members that acknowledge from memory, ROUNDS=1 of each kind (root; ENGINE=mysql|mariadb)
+power: build ## cut power to members that acknowledge from memory, ROUNDS=1 per fault (root; ENGINE=mysql|mariadb)
 	@$(CHAOS) suite --power --engine $(ENGINE) --profile $(PROFILE) --repeat $(ROUNDS) $(if $(REPORT),--report $(REPORT)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 up: build-demo ## start a cluster in the background, and print what to try
 	@target/$(BUILD)/regent-chaos up --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
 
 down: BUILT = $(firstword $(wildcard target/$(BUILD)/regent-chaos $(CHAOS)))
-down: ## stop and remove that cluster
+down: ## stop and remove the background cluster
 	@$(if $(BUILT),$(BUILT) down,echo 'No cluster runs in the background; `make up` starts one.')
 
 bench: build ## measure N failovers of each kind; PEER=patroni measures another product in the same run
 	@target/release/regent-bench --engine $(ENGINE) --profile $(PROFILE) -n $(N) $(if $(PEER),--peer $(PEER)) $(if $(REPORT),--report $(REPORT)) $(ARGS)
 
-load: build ## put ENGINE under its own benchmark: plain replication, Regent, router, HAProxy (half an hour; ARGS='--help' lists what can be chosen)
+load: build ## benchmark ENGINE with plain replication, Regent, the router and HAProxy (30 min; options: ARGS=--help)
 	@chaos/prepare.sh benches/packages.txt
 	@target/release/regent-bench load --engine $(ENGINE) $(if $(REPORT),--report $(REPORT)) $(ARGS)
 
 .PHONY: sessions
-sessions: build ## memory of agents of ENGINE with many sessions, members and switchovers (root; ARGS='--help' lists what can be chosen)
+sessions: build ## measure agent memory on ENGINE with many sessions, members and switchovers (root; options: ARGS=--help)
 	@target/release/regent-bench sessions --engine $(ENGINE) --profile $(PROFILE) $(if $(REPORT),--report $(REPORT)) $(ARGS)
 
-upgrade: build ## start a cluster of ENGINE with the programs of the commit FROM, or with servers of the version SERVERS, and upgrade it while clients write
+upgrade: build ## run a rolling upgrade of ENGINE under load, from the commit FROM or the server version SERVERS
 	@$(CHAOS) upgrade $(if $(SERVERS),--from-server $(SERVERS),--from $(FROM)) --engine $(ENGINE) --profile slow $(ARGS)
 
-units: build ## agent/systemd on three machines with a systemd of their own, set up as docs/start/linux.md says (root)
+units: build ## test agent/systemd on three systemd hosts, installed as in docs/start/linux.md (root)
 	@chaos/manual/run.sh --programs target/release test_units.py $(ARGS)
 
-restore-demo: build ## drop a table of a cluster of ENGINE under load, and bring the cluster back to the instant before
+restore-demo: build ## drop a table on ENGINE under load, and recover to the point in time before the drop
 	@$(CHAOS) restore --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
 
 restore-soak: ROUNDS = 50
-restore-soak: build ## the backups of ENGINE on ROUNDS=50 bad days: store, servers and archive fail in turns, and after each a restore to a random instant
+restore-soak: build ## inject ROUNDS=50 repository, server and archiver faults on ENGINE, each followed by PITR to a random time
 	@$(CHAOS) restore-soak --engine $(ENGINE) --profile $(PROFILE) --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
-restore-measure: build ## what backups of ENGINE cost on this machine, and what is lost with all members at once (ARGS='--mib 4096')
+restore-measure: build ## measure backup overhead on ENGINE, and the RPO when all members are lost (ARGS='--mib 4096')
 	@$(CHAOS) restore-measure --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
 
-move-in-demo: build ## have a cluster of ENGINE follow an ordinary server under load, take over from it, and look for every row
+move-in-demo: build ## migrate a standalone ENGINE server online under load, cut over, and verify every row
 	@$(CHAOS) move-in --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
 
-second-site-demo: build ## have a cluster of ENGINE follow another one through its failovers, change the site, lose one, and look for every row
+second-site-demo: build ## run an ENGINE standby cluster through failovers, a site switchover and a site loss, and verify every row
 	@$(CHAOS) second-site --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
 
-adopt-demo: build ## set an ordinary server of ENGINE up, adopt it, compare everything, kill the primary; ARGS='--rows 8000000' for 1 GB
+adopt-demo: build ## adopt a standalone ENGINE server, compare all data, and kill the primary (ARGS='--rows 8000000' for 1 GB)
 	@$(CHAOS) adopt --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
 
 cdc-demo: ROUNDS = 10
-cdc-demo: build ## read every change of a cluster of ENGINE while ROUNDS=10 primaries are killed, and compare it with what clients were told
+cdc-demo: build ## compare the CDC stream of ENGINE with the acknowledged writes across ROUNDS=10 failovers
 	@$(CHAOS) capture --engine $(ENGINE) --profile $(PROFILE) --rounds $(ROUNDS) $(ARGS)
 
-cdc-debezium-demo: build ## the same with Debezium's engine as the reader (ENGINE=postgres|mysql; Java and Maven from Debian)
+cdc-debezium-demo: build ## run cdc-demo with Debezium as the consumer (ENGINE=postgres|mysql; Java and Maven from Debian)
 	@chaos/prepare.sh chaos/debezium/packages.txt
 	@mvn --quiet --batch-mode --file chaos/debezium/pom.xml dependency:copy-dependencies
 	@$(CHAOS) capture --engine $(ENGINE) --profile $(PROFILE) --rounds $(ROUNDS) --debezium chaos/debezium $(ARGS)
 
 fuzz: MINUTES = 60
-fuzz: ## give everything that reads foreign bytes what nobody would write, for MINUTES=60 (no servers, one processor)
+fuzz: ## fuzz every parser of external input for MINUTES=60 (no servers, one CPU)
 	@SEED=$(or $(SEED),$$RANDOM) REGENT_FUZZ_SECONDS=$$(( $(MINUTES) * 60 / $$(grep -c '^    Target {' chaos/fuzz/src/lib.rs) )) cargo test --workspace --locked --test mutated -- --nocapture
 
-versions: build ## play every fault on every version of the servers of ENGINES that can be had here, and print a table (five minutes a version)
+versions: build ## run every fault on every available version of ENGINES, and print a table (5 min per version)
 	@chaos/versions.sh $(ENGINES)
 
-kube-up: ## start a real Kubernetes of LEVEL on this machine (some minutes of building the first time)
+kube-up: ## start a local Kubernetes cluster of LEVEL (the first build takes several minutes)
 	@chaos/kube/up.sh --level $(LEVEL) --name $(KUBE) $(ARGS)
 
-kube-down: ## end it and remove everything of it
+kube-down: ## stop and remove the local Kubernetes cluster
 	@chaos/kube/down.sh --name $(KUBE)
 
-kube-check: ## check that what tests need of a cluster of nodes works: pods, volumes, Services, names, power cuts
+kube-check: ## check the Kubernetes features that tests need: pods, volumes, Services, DNS and power cuts
 	@chaos/kube/check.sh --name $(KUBE)
 
 KUBE_OPTIONS = $(if $(FAULTS),--faults $(FAULTS)) --engine $(ENGINE) --name $(KUBE) --rounds $(ROUNDS) $(if $(REPORT),--report $(REPORT)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
-kube-demo: build ## from nothing to three injected pods of ENGINE on a real Kubernetes, its primary lost ROUNDS times in each of four ways
+kube-demo: build ## start Kubernetes and three injected ENGINE pods, and fail the primary ROUNDS times in each of four ways
 	@chaos/kube/demo.sh $(KUBE_OPTIONS)
 
 kube-soak: ROUNDS = 20
 kube-soak: FAULTS = all
-kube-soak: build ## the same with every fault, ROUNDS=20 of each (two hours an engine): pods, containers, nodes, drain, roll-out, API server, webhook
+kube-soak: build ## run ROUNDS=20 of each pod, container, node, drain, rollout, API server and webhook fault (2 h per engine)
 	@chaos/kube/demo.sh $(KUBE_OPTIONS)
 
-database-demo: ## from nothing to a database of ENGINE by one POST, a backup, a copy in another namespace, a killed primary (root; a quarter of an hour)
+database-demo: ## create an ENGINE Database by POST, back it up, clone it to another namespace, kill its primary (root; 15 min)
 	@chaos/pods/run.sh test_api.py --engine $(ENGINE) $(ARGS)
 
 kube-objects: database-demo
 
-database-days: ## bad days of a Database of ENGINE: no image, a full quota, deleted while being made, a node lost in a roll-out (root)
+database-days: ## test an ENGINE Database with no image, a full quota, deletion during creation, node loss in a rollout (root)
 	@chaos/pods/run.sh test_obstacles.py --engine $(ENGINE) $(ARGS)
 
 .PHONY: database-growth
-database-growth: ## a Database of ENGINE under a writer: volumes grow by themselves, new passwords, another series; the longest gap of each (root)
+database-growth: ## measure an ENGINE Database's downtime in automatic volume growth, password rotation and major upgrade (root)
 	@chaos/pods/run.sh test_growth.py --engine $(ENGINE) $(ARGS)
 
 database-changes: FAULTS = change-settings,change-resources,new-version,window,grow,more-members,sleep,kill-server
 database-changes: ROUNDS = 1
-database-changes: build ## `kubectl apply` of a Database of ENGINE on a real Kubernetes: its first write, then each change of it under a writer, with the longest gap of each
+database-changes: build ## `kubectl apply` an ENGINE Database, and measure the time to its first write and the downtime of each change
 	@chaos/kube/demo.sh --database $(KUBE_OPTIONS)
 
 kube-many: N = 200
-kube-many: ## N objects of kind Database (200) on a real API server: what the process that sees to them costs
+kube-many: ## measure the controller's resource use with N=200 Database objects on a real API server
 	@chaos/kube/many.sh --count $(N) $(ARGS)
 
-kube-life: ## one old server of ENGINE in a pod: adopted, three members, backups in an S3 server, restored to an instant, given back (root)
+kube-life: ## adopt an ENGINE pod, scale to three members, back up to S3, run PITR, and undo the adoption (root)
 	@chaos/pods/run.sh test_adoption.py --engine $(ENGINE) $(ARGS)
 
-kube-move-in: ## one old server of ENGINE in a pod is followed by three members in pods, and taken over from (root)
+kube-move-in: ## migrate a standalone ENGINE pod online to a three-member cluster, and cut over (root)
 	@chaos/pods/run.sh test_migration.py --engine $(ENGINE) $(ARGS)
 
-kube-restore: ## three members of ENGINE in pods, a table is dropped, and they are brought back in place (root)
+kube-restore: ## drop a table in a three-pod ENGINE cluster, and restore in place (root)
 	@chaos/pods/run.sh test_restore.py --engine $(ENGINE) $(ARGS)
 
-kube-upgrade: ## a Database of PostgreSQL 17 comes to 18 under a writer, is taken back, and comes there again (root)
+kube-upgrade: ## upgrade a Database from PostgreSQL 17 to 18 under load, roll back, and upgrade again (root)
 	@chaos/pods/run.sh test_upgrade.py --engine postgres $(ARGS)
 
 .PHONY: kube-snapshots
-kube-snapshots: ## snapshots of volumes of ENGINE on a real Kubernetes: a new database from one in 30 s, under writes and kills (root)
+kube-snapshots: ## take ENGINE volume snapshots during writes and crashes, and create a database from one in 30 s (root)
 	@chaos/pods/run.sh test_snapshots.py --engine $(ENGINE) $(ARGS)
 
-kube-keys: ## passwords and CA of a cluster of ENGINE in pods are changed while it serves (root; ten minutes)
+kube-keys: ## rotate the passwords and CA of a running ENGINE cluster on Kubernetes (root; 10 min)
 	@chaos/pods/run.sh test_rotation.py --engine $(ENGINE) $(ARGS)
 
-red: prepare ## show that tests of what nobody may do fail on the version FROM, and why (root; half an hour)
+red: prepare ## show that the security tests fail on the version FROM, and why (root; 30 min)
 	@chaos/red.sh $(FROM)
 
-upgrade-data: build ## bring a cluster of PostgreSQL 17 to 18 by `regent upgrade`: rehearsed, done, taken back (root; ARGS=--running: while it serves)
+upgrade-data: build ## rehearse, run and roll back `regent upgrade` from PostgreSQL 17 to 18 (root; ARGS=--running: while it serves)
 	@REGENT_BIN=target/release/regent chaos/data/run.sh postgres test_upgrade.py -s -k $(if $(filter --running,$(ARGS)),running,stopped)
 
-archive-s3: ## store the log of real servers in a real S3 server (SeaweedFS), through failovers
+archive-s3: ## archive the WAL or binlog to a real S3 server (SeaweedFS) across failovers
 	@chaos/archive-s3.sh
 
-image: ## build the image of Regent for ARCH, without a container builder, and print the archive's path
+image: ## build Regent's image for ARCH without a container builder, and print the archive's path
 	@chaos/kube/image.sh $(if $(ARCH),--arch $(ARCH)) $(ARGS)
 
 .PHONY: scenario scenarios plan
@@ -249,46 +249,46 @@ check: prepare ## check format, lints, crate layers, and compatibility with the 
 	$(call step,released interfaces,$(PYTHON) chaos/compat/check.py)
 	$(call step,dependencies,chaos/deny.sh)
 
-test-unit: prepare rootfs ## unit tests, the simulation, tests of single engines
+test-unit: prepare rootfs ## run the unit tests, the simulation and the engine tests
 	$(call step,unit and simulation tests,REGENT_LIVE=0 $(THREADS) chaos/test.sh)
 
-test-engines: prepare rootfs ## tests of single engines on real servers of ENGINES
+test-engines: prepare rootfs ## run the engine tests on real servers of ENGINES
 	$(call step,engine tests,$(THREADS) chaos/test.sh $(ENGINES:%=--test %))
 
-test-live: test-faults test-scenes ## the next two
+test-live: test-faults test-scenes ## run test-faults and test-scenes
 
 # The suites take turns with the versions of the servers, by SEED, or by the day; REGENT_VERSIONS names them.
-test-faults: prepare rootfs ## every fault of the catalogue on real servers of ENGINES
+test-faults: prepare rootfs ## run every fault of the catalogue on real servers of ENGINES
 	$(call step,live tests,. chaos/rootfs/drawn.sh; chaos/test.sh $(ENGINES:%=--test live_%) -- --nocapture)
 
-test-scenes: prepare rootfs ## demo, bad days, members that come and go (on the engines of MEMBERS), keys, upgrade, data, backups, on real servers
+test-scenes: prepare rootfs ## run the demo, fault, membership (engines: MEMBERS), rotation, upgrade, data and backup scenarios
 	@chaos/scenario.sh $(MEMBERS:%=--engine=%) demo switchover apps members archive connection-flood monitoring
 	@$(foreach engine,$(BAD_DAYS),chaos/scenario.sh --draw --engine=$(engine) bad-days;)
 	@chaos/scenario.sh --draw $(addprefix --engine=,$(or $(REGENT_LIVE_ENGINES),$(ENGINES))) key-rotation peers upgrade $(subst _,-,$(DATA)) restore restore-soak
 
-test-versions: prepare ## the tests of single engines on every version of the servers of ENGINES that can be had here (some ten minutes a version)
+test-versions: prepare ## run the engine tests on every available version of ENGINES (about 10 min per version)
 	$(call step,engines in all versions,chaos/rootfs/versions.sh --list | while read -r engine version; do case ' $(ENGINES) ' in (*" $$engine "*) echo "$$engine $$version"; REGENT_VERSIONS=$$engine=$$version cargo test --workspace --locked --test $$engine </dev/null;; esac; done)
 
-patience: prepare ## make and copy databases on volumes that are slower than any time-out should be (ten minutes)
+patience: prepare ## create and clone databases on very slow volumes, to test timeouts (10 min)
 	$(call step,slow volumes,cargo test --workspace --locked --test mysql --test postgres -- --ignored)
 
-model: ## explore the models of the protocol further than the tests do (minutes; some GB of memory)
+model: ## check the protocol models more deeply than the tests do (minutes; several GB of memory)
 	$(call step,data,cargo run --release --quiet --locked -p regent-model -- --part data --progress $(ARGS))
 	$(call step,data with another coordinator,cargo run --release --quiet --locked -p regent-model -- --part data --versions 2 --elections 1 --ballots 4 $(ARGS))
 	$(call step,data of two members and a witness,cargo run --release --quiet --locked -p regent-model -- --part data --members 2 --writes 2 --epochs 3 --ballots 4 --progress $(ARGS))
 	$(call step,lease,cargo run --release --quiet --locked -p regent-model -- --part lease --crashes 0 --elections 1 --epochs 3 --shorten --progress $(ARGS))
 	$(call step,lease with crashes,cargo run --release --quiet --locked -p regent-model -- --part lease --elections 2 --progress $(ARGS))
 
-test-kube: prepare ## the controller and the publisher of the primary Service on a real API server
+test-kube: prepare ## test the controller and the primary Service publisher on a real API server
 	$(call step,Kubernetes API,chaos/kube/test.sh)
 
-test-charts: prepare ## lint, snapshots, alerts, and the charts on a real API server
+test-charts: prepare ## lint the charts, check their snapshots and alerts, and test them on a real API server
 	$(call step,charts rendered,charts/tests/render.sh)
 	$(call step,alerts,promtool test rules charts/tests/alerts_test.yaml)
 	$(call step,dashboard,chaos/test.sh --test dashboard)
 	$(call step,charts on an API server,charts/tests/cluster.sh)
 
-test-nodes: prepare ## every fault (FAULTS=…) once on a real Kubernetes of three nodes; the engines take turns by SEED, or by the day
+test-nodes: prepare ## run every fault (or FAULTS=…) once on three Kubernetes nodes; SEED or the date selects the engines
 	@FAULTS=$${FAULTS:-all} chaos/scenario.sh --draw kube-faults -- $(ARGS)
 	@chaos/scenario.sh --draw kube-install
 
@@ -300,5 +300,5 @@ build: ## build the release binaries into target/release
 rootfs: prepare ## build the root file systems of ENGINES (root only, once)
 	$(call step,root file systems,if [ "$$(id -u)" = 0 ]; then for engine in $(ENGINES); do chaos/rootfs/build.sh $$engine; done; else echo 'not root: servers on PATH are used'; fi)
 
-prepare: ## install the Debian packages for builds and tests that are missing (chaos/packages*.txt)
+prepare: ## install missing Debian packages for builds and tests (chaos/packages*.txt)
 	@chaos/prepare.sh
