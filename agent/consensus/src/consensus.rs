@@ -127,7 +127,7 @@ pub enum StartError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// This agent does not lead.
-    #[error("this member is not the Raft leader{}", .0.map(|leader| format!(", {leader} does")).unwrap_or_default())]
+    #[error("this member is not the Raft leader{}", .0.map(|leader| format!(", {leader} is")).unwrap_or_default())]
     NotLeader(Option<MemberId>),
     /// No majority answered in time.
     #[error("no majority answered: {0}")]

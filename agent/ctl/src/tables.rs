@@ -130,7 +130,7 @@ pub(crate) fn members(view: &ClusterView) -> String {
 
 /// Who shows which certificate, and whom it believes.
 pub(crate) fn certificates(view: &ClusterView) -> String {
-    let mut table = start(&["MEMBER", "EXPIRES", "CA", "BELIEVES"]);
+    let mut table = start(&["MEMBER", "EXPIRES", "CA", "TRUSTS"]);
     for member in &view.members {
         let Some(certificate) = &member.certificate else {
             table.add_row([member.name.as_str(), "", "", "unknown: its agent is unreachable or of an older release"]);

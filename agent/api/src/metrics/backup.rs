@@ -44,7 +44,7 @@ impl BackupMetrics {
             drill_at: optional("regent_backup_drill_timestamp_seconds", "When the last restore drill ended; 0: never.")?,
             drill_failed: optional("regent_backup_drill_failed", "1 if the last restore drill, or a later restore, failed.")?,
             drill_duration: optional("regent_backup_drill_duration_seconds", "How long the restore of the last drill took.")?,
-            requests: counters(registry, "Requests to the backup repository.", "What was asked of the store.", &["kind"])?,
+            requests: counters(registry, "regent_backup_requests_total", "Requests to the backup repository.", &["kind"])?,
         })
     }
 

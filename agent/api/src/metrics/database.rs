@@ -42,12 +42,12 @@ impl DatabaseMetrics {
             longest_statement: optional("regent_db_longest_statement_seconds", "Duration of the longest running statement.")?,
             waiting: optional("regent_db_waiting_sessions", "Sessions that wait for a lock.")?,
             cache_hits: counted("regent_db_cache_hits_total", "Pages that were found in the server's cache.")?,
-            cache_misses: counted("Pages that were not found in the server's cache.", "Pages that were not.")?,
+            cache_misses: counted("regent_db_cache_misses_total", "Pages that were not found in the server's cache.")?,
             temporary: counted("regent_db_temporary_files_total", "Temporary files or tables that were written to disk.")?,
             id_age: optional("regent_db_transaction_id_age", "PostgreSQL: transactions since the oldest row was frozen.")?,
             size: gauges(registry, "regent_db_size_bytes", "Size of a database on disk.", &["database"])?,
             volume_size: optional("regent_volume_size_bytes", "Size of the volume with the data.")?,
-            volume_free: optional("Free space on the data volume.", "What is free of it.")?,
+            volume_free: optional("regent_volume_free_bytes", "Free space on the data volume.")?,
         })
     }
 

@@ -31,7 +31,7 @@ impl LeaseMetrics {
     pub fn register(registry: &Registry) -> Result<Self, Error> {
         let metrics = Self {
             renew: histogram(registry, "regent_renew_duration_seconds", "Time from a renewal to its grant.", FAST)?,
-            denied: counters(registry, "Lease renewals that were not granted.", "Renewals without a grant.", &["reason"])?,
+            denied: counters(registry, "regent_renew_failures_total", "Lease renewals that were not granted.", &["reason"])?,
             fences: counters(registry, "regent_fence_total", "Fences of the local server.", &["method", "result"])?,
         };
         for method in ["soft", "stop", "kill"] {

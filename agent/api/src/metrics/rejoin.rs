@@ -23,7 +23,7 @@ impl RejoinMetrics {
     pub fn register(registry: &Registry) -> Result<Self, Error> {
         let metrics = Self {
             rejoins: counters(registry, "regent_rejoin_total", "Attempts to rejoin the current primary.", &["method", "result"])?,
-            duration: histogram(registry, "Duration of a successful rejoin.", "Time of a successful return.", COPIES)?,
+            duration: histogram(registry, "regent_rejoin_duration_seconds", "Duration of a successful rejoin.", COPIES)?,
         };
         for method in ["follow", "rewind", "reclone"] {
             metrics.rejoins.with_label_values(&[method, "ok"]);

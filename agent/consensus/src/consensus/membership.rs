@@ -29,7 +29,7 @@ pub enum InitialiseError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// Only the leader changes the membership; nothing was changed.
-    #[error("this member is not the Raft leader{}", .0.map(|leader| format!(", {leader} does")).unwrap_or_default())]
+    #[error("this member is not the Raft leader{}", .0.map(|leader| format!(", {leader} is")).unwrap_or_default())]
     NotLeader(Option<MemberId>),
     /// The change is not allowed now.
     #[error("cannot change the membership: {0}")]

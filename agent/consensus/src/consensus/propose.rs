@@ -21,7 +21,7 @@ const LEADER_POLL: Duration = Duration::from_millis(20);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This agent does not lead; nothing was proposed.
-    #[error("this member is not the Raft leader{}", .0.map(|leader| format!(", {leader} does")).unwrap_or_default())]
+    #[error("this member is not the Raft leader{}", .0.map(|leader| format!(", {leader} is")).unwrap_or_default())]
     NotLeader(Option<MemberId>),
     /// It may have been applied, may be later, or never: read the state after the next leader's first entry.
     #[error("outcome unknown: {0}")]

@@ -115,7 +115,12 @@ fn judge(kind: EngineKind, facts: &Facts) -> Vec<Finding> {
 /// What is wrong with tables, wherever members get them from.
 pub(super) fn tables(facts: &Facts) -> impl Iterator<Item = Finding> {
     let all = [
-        Finding::about(true, &facts.not_innodb, "tables that no copy would have", "tables that a clone would not include"),
+        Finding::about(
+            true,
+            &facts.not_innodb,
+            "tables that a clone would not include",
+            "ALTER TABLE … ENGINE=InnoDB, or drop them",
+        ),
         Finding::about(
             true,
             &facts.outside,

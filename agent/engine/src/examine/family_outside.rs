@@ -123,7 +123,7 @@ fn judge(kind: EngineKind, facts: &Facts, config: &Config, members: &[MemberId],
             EngineKind::Mariadb => {
                 "set binlog_format = ROW in its configuration, run SET GLOBAL binlog_format = ROW, and reconnect its clients"
             }
-            _ => "SET PERSIST binlog_format = ROW, and let its clients connect anew",
+            _ => "SET PERSIST binlog_format = ROW, and reconnect its clients",
         },
     );
     refuse(facts.is_on("read_only"), "it is not writable (read_only)".into(), "set `move_in.from` to the writable server");

@@ -114,7 +114,7 @@ impl Worker {
                 common.names_another(self.index);
                 self.tell(&format!(
                     "it names {holder} in {newer}, this member is primary in {epoch}: another cluster wrote it, or this one \
-                     was founded anew; set the object back (docs/kubernetes/statefulsets.md, Break-glass)"
+                     was bootstrapped again; set the object back (docs/kubernetes/statefulsets.md, Break-glass)"
                 ));
                 Ok(LOOK_AGAIN)
             }

@@ -187,7 +187,7 @@ impl Rotation {
             let Some(error) = self.refusal().await? else { return Ok(()) };
             // An agent that ended in the middle of a change does not know what it gave; or the primary is another one. Where the server
             // does not say that it was the password, the engine has asked the primary by all of them.
-            if let Some(other) = own[1].known().get(1).filter(|_| error.contains(REFUSED[0])) {
+            if let Some(other) = own[1].known().get(1).filter(|_| error.to_lowercase().contains(REFUSED[0])) {
                 own[1].prefer(other);
             }
             own[1].give_again();

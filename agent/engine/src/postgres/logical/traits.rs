@@ -39,7 +39,7 @@ const TRAITS: &[ObjectCheck] = &[
         "ALTER TABLE … VALIDATE CONSTRAINT tells",
         || named("EXISTS (SELECT FROM pg_constraint WHERE conrelid = c.oid AND contype = 'c' AND NOT convalidated)"),
     ),
-    (false, "unlogged tables come without their rows", "unlogged tables are migrated without their rows", || {
+    (false, "unlogged tables are migrated without their rows", "ALTER TABLE … SET LOGGED where they matter", || {
         named("c.relkind = 'r' AND c.relpersistence = 'u'")
     }),
     (false, "child tables get their inherited columns first", "name the columns in each INSERT and SELECT on them", || {

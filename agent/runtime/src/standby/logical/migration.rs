@@ -56,9 +56,9 @@ fn unverified(database: &str, compared: Option<&Compared>) -> Option<String> {
     match compared {
         Some(Compared { is_complete: true, .. }) => None,
         Some(Compared { difference: Some(what), .. }) => {
-            Some(format!("the copy of {database} differs from the old server in {what}"))
+            Some(format!("the copy of {database} differs from the source server in {what}"))
         }
-        _ => Some(format!("the copy of {database} is being compared with the old server")),
+        _ => Some(format!("the copy of {database} is being compared with the source server")),
     }
 }
 
