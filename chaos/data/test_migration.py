@@ -129,7 +129,9 @@ def test_migration_by_logical_replication():
         tamper = "SET default_transaction_read_only = off; SET session_replication_role = replica; UPDATE type_float4 SET v = -v"
         cluster.first.admin().sql(tamper, "gen")
         cluster.restart()
-        wait_for("the difference", lambda: "differs from the old server in the rows of public.type_float4" in cluster.ctl("list"))
+        wait_for(
+            "the difference", lambda: "differs from the source server in the rows of public.type_float4" in cluster.ctl("list")
+        )
         with pytest.raises(Failed):
             cluster.ctl("take-over", "--yes")
         cluster.first.admin().sql(tamper, "gen")

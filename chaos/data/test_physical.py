@@ -58,7 +58,7 @@ def test_drill_and_restore_into_a_new_cluster(scene, cluster):
 
 
 def test_restore_with_everything_stopped_and_undo(scene, cluster):
-    with pytest.raises(Failed, match="still runs"):
+    with pytest.raises(Failed, match="StillRunning"):
         cluster.first.regent("restore", scene.at, "--in-place", "--dry-run")
     cluster.stop()
     cluster.first.regent("restore", scene.at, "--in-place")

@@ -38,7 +38,7 @@ def test_stopped():
         with pytest.raises(Failed, match="another member was primary last"):
             m2.regent("upgrade", TO_18)
         epoch = int(re.findall(r"--follow (\d+)", m1.regent("upgrade", TO_18))[0])
-        with pytest.raises(Failed, match="somebody was primary after"):
+        with pytest.raises(Failed, match="was primary after the upgraded one"):
             m2.regent("upgrade", f"--follow={epoch - 1}")
         m2.regent("upgrade", f"--follow={epoch}")
         cluster.install = new
@@ -92,7 +92,7 @@ def test_running():
         app(cluster).sql("INSERT INTO written VALUES (0)")
 
         hidden = (carried / "version").rename(carried / "hidden")
-        with pytest.raises(Failed, match="whose programs this pod does not have"):
+        with pytest.raises(Failed, match="whose binaries this pod lacks"):
             cluster.ctl("restore", "--undo", "--yes")
         hidden.rename(carried / "version")
         cluster.ctl("restore", "--undo", "--yes")

@@ -63,7 +63,7 @@ def rotate_passwords_through_a_failover(shop):
     old, errors = shop.login(), []
     with repeating(lambda: errors.append(error_of(lambda: shop.sql("SELECT 1", old))), lambda: 0):
         shop.post("passwords", keep="10m")
-        shop.wait_for_status(60, passwords_says="^the Secrets have new ones; the old ones are good until")
+        shop.wait_for_status(60, passwords_says="^the Secrets have new passwords; the old ones are valid until")
         assert shop.login().password != old.password
         assert shop.sql("SELECT 1") == "1"
         PROD.kill_pod(shop.status()["serving"])
@@ -71,7 +71,7 @@ def rotate_passwords_through_a_failover(shop):
         wait_for_success("the old password", lambda: shop.sql("SELECT 1", old), 30)
     assert "" in errors and not [error for error in errors if re.search(LOGIN_REFUSED, error)]
     shop.post("passwords", keep="now")
-    shop.wait_for_status(60, passwords_says="^the Secrets have the only good ones$")
+    shop.wait_for_status(60, passwords_says="^only the passwords in the Secrets are valid$")
     with pytest.raises(Failed):
         shop.sql("SELECT 1", old)
     step(f"rotated the passwords twice; {errors.count('')} logins with the old one, none refused")
@@ -104,7 +104,7 @@ def restore(shop):
     shop.wait_for_orders(4)
     shop.wait_for_status(copies="3/3")
     shop.post("bring-back", to="done")
-    shop.wait_for_status(60, restore_says="^what was kept")
+    shop.wait_for_status(60, restore_says="^deleting the pre-restore data")
     step("restored in place")
 
 

@@ -84,7 +84,7 @@ def test_growth():
     with shop.under_stress() as writer:
         grow(shop, writer)
         shop.annotate("new-passwords=24h")
-        shop.wait_for_status(passwords_says="^the Secrets have new ones")
+        shop.wait_for_status(passwords_says="^the Secrets have new passwords")
         writer.report_gap("the passwords are rotated")
         if old:
             upgrade(shop, writer, new)

@@ -58,7 +58,7 @@ def write(shop, order):
 
 def node_loss_during_a_rollout(shop):
     shop.change(settings={"max_connections": "150"})
-    shop.wait_for_status(says="changed first|started or replaced")
+    shop.wait_for_status(says="updated first|started or replaced")
     # The last pod is replaced first, and by then the primary is the first pod.
     with node_lost("shop-1"):
         write(shop, 3)

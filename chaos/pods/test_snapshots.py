@@ -74,7 +74,7 @@ def point_in_time(shop):
 def torn_copy():
     snapshot("torn", snapshotClass="torn")
     wait_for_state("torn", "Failed")
-    assert "not at one instant" in PROD.field("backup/torn", ".status.says")
+    assert "atomically" in PROD.field("backup/torn", ".status.says")
     step("a torn snapshot is rejected")
 
 

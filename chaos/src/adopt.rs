@@ -85,7 +85,7 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
     say(&format!("an ordinary server runs: {}", before.summary()));
 
     let asked = adopt(cluster, &["--from", old.data(), "--dry-run"])?;
-    for words in ["Comes along", "Regent's own from now on", "Each other member copies"] {
+    for words in ["Migrated", "Overridden by Regent", "Each other member copies"] {
         ensure!(asked.contains(words), "the dry run does not say '{words}':\n{asked}");
     }
     ensure!(old.runs()? && old.snapshot().await? == before, "the dry run has changed something");

@@ -1,7 +1,7 @@
 //! A table is dropped, and the whole cluster is brought back to the instant before.
 //!
 //! ```text
-//!   three members, each with `regent archive` ─► a base, tried out ─► primary killed ─► T ─► more writes ─► DROP TABLE
+//!   three members, each with `regent archive` ─► a base, verified ─► primary killed ─► T ─► more writes ─► DROP TABLE
 //!     ─► the table alone, out of the backup into the cluster that runs: beside, into a file, and where it was
 //!     ─► all stopped ─► restored in place to T on one member ─► the others copy ─► judge ─► taken back, if asked for
 //! ```
@@ -41,7 +41,7 @@ use scratch::regent;
 
 /// Three new members, or one that was restored and two that copy it.
 const HEALTH: Duration = Duration::from_secs(180);
-/// A first base is made, stored and tried out within this; and the log is in the store.
+/// A first base is made, stored and verified within this; and the log is in the store.
 const STORED: Duration = Duration::from_secs(180);
 /// Between two questions whether it has.
 const AGAIN: Duration = Duration::from_millis(500);
@@ -114,8 +114,8 @@ impl Scene {
         let archives = Archives::start(&self.cluster, &Place::of(&self.cluster, store)?, 1)?;
         let writers = Workload::start(&self.targets, &self.record, Load::light())?;
         let began = Instant::now();
-        self.wait_for(&["--latest"], "MiB, tried out").await?;
-        say("first backup, under load: copied, started, read, stored, tried out", began);
+        self.wait_for(&["--latest"], "MiB, verified").await?;
+        say("first backup, under load: copied, started, read, stored, verified", began);
         sleep(WRITES).await;
         if !self.options.no_kill {
             let began = Instant::now();

@@ -166,7 +166,7 @@ impl Day {
         self.cluster.stop_member(WRONGED)?;
         fs::write(&settings, wrong.to_string())?;
         self.cluster.start_member(WRONGED)?;
-        let port = format!("end what listens on port {}", ports.read_write);
+        let port = format!("stop the process that listens on port {}", ports.read_write);
         self.reason(WRONGED, &["Address already in use", &port, "`database.port`"]).await?;
         self.writes_go_on().await?;
         self.cluster.stop_member(WRONGED)?;
@@ -313,7 +313,7 @@ impl Day {
         self.cluster.wait_until("Degraded", SHOWN, alone).await?;
         self.cluster.stop_member(primary)?;
         drop(loops);
-        let refused = |view: &ClusterView| view.status.contains("nobody can be appointed: degraded");
+        let refused = |view: &ClusterView| view.status.contains("no member can be promoted: degraded");
         let view = self.cluster.wait_until("why nobody is appointed", SHOWN, refused).await?;
         println!("  {}", view.status);
         force_failover(&self.cluster).await?;

@@ -155,10 +155,10 @@ async fn new_ca(cluster: &Cluster) -> Result<()> {
     cluster.stop_member(away)?;
     let dir = path(&tls)?;
     let refused = regentctl(cluster, &["certs", "rotate", "--dir", dir, "--yes", "--without", &name, "--dry-run"])?;
-    ensure!(done(&refused)?.contains("would make a new CA"), "{refused:?}");
+    ensure!(done(&refused)?.contains("would create a new CA"), "{refused:?}");
     let rotated = regentctl(cluster, &["certs", "rotate", "--dir", dir, "--yes", "--without", &name, "--wait", "60s"])?;
     let said = done(&rotated)?;
-    ensure!(said.contains("alone is believed by all members"), "{said}");
+    ensure!(said.contains("all members trust only CA"), "{said}");
     cluster.start_member(away)?;
     let one_ca = |view: &regent_core::view::ClusterView| {
         let mut cas = view.members.iter().filter_map(|member| member.certificate.as_ref().map(|has| has.believes.clone()));

@@ -159,7 +159,7 @@ async fn watch(cluster: &Cluster) -> Result<()> {
     let log = |id: MemberId| cluster.logs().into_iter().find(|path| path.ends_with(format!("m{}-agent.log", id.0)));
     let promoted = log(served.primary.context("a primary")?).context("its log")?;
     ensure!(tells(&promoted, entry.epoch, "Promote"), "{} has no line of {}", promoted.display(), entry.epoch);
-    let appointed = cluster.logs().iter().any(|path| tells(path, entry.epoch, "appointing"));
+    let appointed = cluster.logs().iter().any(|path| tells(path, entry.epoch, "promoting"));
     ensure!(appointed, "no log tells who was appointed in {}", entry.epoch);
     Ok(())
 }

@@ -123,7 +123,7 @@ async fn play(cluster: &Cluster, options: &Options) -> Result<()> {
     let before = old.snapshot().await?;
     let asked = regent(cluster, &[])?;
     let said = words(&asked);
-    ensure!(asked.status.success() && said.contains("Nothing stands against it"), "regent move-in: {said}");
+    ensure!(asked.status.success() && said.contains("Nothing blocks the migration"), "regent move-in: {said}");
     ensure!(old.snapshot().await? == before, "the question has changed something");
     say("it was asked everything, and nothing was changed");
 
@@ -287,7 +287,7 @@ async fn close_by_hand(old: &OldServer<'_>, options: &Options) -> Result<Output>
     let mut waits = waits.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().context("run regentctl")?;
     let (mut told, mut said) = (BufReader::new(waits.stderr.take().context("its words")?), String::new());
     told.read_line(&mut said)?;
-    ensure!(said.contains("people close it themselves"), "regentctl does not wait for people: {said}");
+    ensure!(said.contains("block writes manually"), "regentctl does not wait for people: {said}");
     if options.managed {
         provider::close(old).await?;
     } else {
@@ -328,14 +328,14 @@ async fn mend(old: &OldServer<'_>, options: &Options) -> Result<()> {
         way.texts(&format!("CREATE USER {MOVER}@'%' IDENTIFIED BY '{}'", postgres::PASSWORD)).await?;
         if options.managed {
             let said = words(&regent(old.cluster, &[])?);
-            ensure!(said.contains("the login lacks rights") && said.contains("TRIGGER"), "regent move-in: {said}");
+            ensure!(said.contains("the login lacks privileges") && said.contains("TRIGGER"), "regent move-in: {said}");
             provider::admit(old, MOVER).await?;
         } else {
             way.texts(&format!("GRANT ALL ON *.* TO {MOVER}@'%' WITH GRANT OPTION")).await?;
         }
     }
     let refused = regent(old.cluster, &[])?;
-    let (said, expected) = (words(&refused), if is_postgres { "does not let members in" } else { "cannot be opened without" });
+    let (said, expected) = (words(&refused), if is_postgres { "rejects member connections" } else { "cannot start without" });
     ensure!(!refused.status.success() && said.contains(expected), "regent move-in: {said}");
     if is_postgres {
         let file = old.etc.join("pg_hba.conf");

@@ -16,7 +16,7 @@ pub(super) fn progress(report: &Report, number: u32, of: u32) {
         return;
     }
     println!(
-        ": {}; no write acknowledged for {}; whole again after {}{}; {} more writes acknowledged",
+        ": {}; no write acknowledged for {}; healthy after {}{}; {} more writes acknowledged",
         taken_over(event),
         time(event.gap_ms),
         event.healthy_again_ms.map_or_else(|| "-".into(), time),
@@ -28,7 +28,7 @@ pub(super) fn progress(report: &Report, number: u32, of: u32) {
 /// One line a round.
 pub(super) fn rounds(report: &Report) -> Table {
     let mut table = Table::new();
-    let header = ["round", "killed", "took over", "write gap", "whole again after", "came back by", "acknowledged", "lost"];
+    let header = ["round", "killed", "took over", "write gap", "healthy after", "rejoined by", "acknowledged", "lost"];
     table.load_style(UTF8_FULL_CONDENSED).set_header(header);
     let skipped = report.events.len().saturating_sub(ROWS_MAX);
     for (index, event) in report.events.iter().enumerate().skip(skipped) {
@@ -52,7 +52,7 @@ pub(super) fn verdict(report: &Report, unknown: u64) -> String {
     let mut lines = vec![
         format!("acknowledged writes  {:>9}", report.acknowledged),
         format!("lost                 {:>9}", report.lost),
-        format!("doubled or invented  {:>9}", report.phantom),
+        format!("duplicate or phantom {:>9}", report.phantom),
         format!("by a second writer   {:>9}", report.double_writers),
         format!("rounds stuck         {:>9}", report.stuck),
         format!("other failures       {:>9}", report.failed),

@@ -297,10 +297,7 @@ fn line(event: &EventReport, more_gaps: &[(f64, f64)]) -> String {
     let mut more: Vec<String> = longest.iter().map(|(at, ms)| format!(" and {ms:.0} ms at +{:.1} s", at / 1000.0)).collect();
     more.extend((rest > 0).then(|| format!(" and {rest} shorter times")));
     let whole = event.healthy_again_ms.map_or_else(|| "never".to_owned(), |ms| format!("{:.1} s", ms / 1000.0));
-    format!(
-        "{kind:<15} {became}; no write acknowledged for {gap_ms:.0} ms{}; whole again after {whole}; {verdict}",
-        more.concat()
-    )
+    format!("{kind:<15} {became}; no write acknowledged for {gap_ms:.0} ms{}; healthy after {whole}; {verdict}", more.concat())
 }
 
 // === impl Folder ===
@@ -341,7 +338,7 @@ mod tests {
         };
         let told = line(&event, &[(2000.0, 100.0)]);
         assert!(
-            told.contains("demo-0 -> demo-1; no write acknowledged for 120 ms and 100 ms at +2.0 s; whole again after 4.2 s; ok"),
+            told.contains("demo-0 -> demo-1; no write acknowledged for 120 ms and 100 ms at +2.0 s; healthy after 4.2 s; ok"),
             "{told}"
         );
     }

@@ -65,7 +65,7 @@ impl Wish {
                 let later = (hour + 6) % 24;
                 let closed = format!("{later:02}:00-{later:02}:30");
                 let changes = vec![
-                    (json!({ "settings": setting, "restarts": closed }), "waits for its window"),
+                    (json!({ "settings": setting, "restarts": closed }), "waiting for the maintenance window"),
                     (json!({ "restarts": null }), ""),
                 ];
                 Self { changes, back: None }

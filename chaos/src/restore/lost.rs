@@ -14,7 +14,7 @@ use super::{HEALTH, STORED, Scene, say};
 use crate::ensure_in_time;
 
 /// What its agent says then.
-const EXCHANGES: &str = "the data are exchanged";
+const EXCHANGES: &str = "swapping the data directories";
 const LOOK: Duration = Duration::from_millis(20);
 /// All have agreed on it by then, and no server has stopped and started.
 const AGREED: Duration = Duration::from_millis(100);
@@ -71,7 +71,7 @@ impl Scene {
     /// The restore was called off, and the cluster has what it had.
     pub(super) async fn see_called_off(&self) -> Result<()> {
         let ended = self.restored().await.err().map(|error| error.to_string()).unwrap_or_default();
-        ensure!(ended.contains("called off"), "the restore ended otherwise: {ended:?}");
+        ensure!(ended.contains("cancelled"), "the restore ended otherwise: {ended:?}");
         self.cluster.wait_healthy(HEALTH).await?;
         self.see_the_copy().await
     }

@@ -66,11 +66,11 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
     let archives = Archives::start(cluster, &place, INTERVAL)?;
     let settings = cluster.settings_file(cluster.databases().next().context("a member")?.id)?;
     let (began, until) = (Instant::now(), Instant::now() + STORED * 5);
-    while !regent(cluster, &settings, &["restore", "--dry-run", "--latest"]).await?.1.contains("MiB, tried out") {
+    while !regent(cluster, &settings, &["restore", "--dry-run", "--latest"]).await?.1.contains("MiB, verified") {
         ensure_in_time!(Instant::now() < until, "no backup after {:?}", STORED * 5);
         sleep(AGAIN).await;
     }
-    println!("{:.0} s until {} MiB were backed up and tried out", began.elapsed().as_secs_f64(), options.mib);
+    println!("{:.0} s until {} MiB were backed up and verified", began.elapsed().as_secs_f64(), options.mib);
 
     let began = Instant::now();
     regent(cluster, &settings, &["restore", "--dry-run", "--latest"]).await?;
@@ -100,7 +100,7 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
     let began = Instant::now();
     let said = scratch.restore(&args).await?;
     println!("{:.1} s for the whole restore", began.elapsed().as_secs_f64());
-    let took = seconds_of(&said, "bringing the backup back").context(said)?;
+    let took = seconds_of(&said, "downloading the backup").context(said)?;
     let speed = copy(&scratch.data())? / took;
     println!("{took:.1} s to bring the backup back: {speed:.2} of the speed of `cp`");
     let rows = scratch.rows().await?;
@@ -174,7 +174,7 @@ async fn fill(targets: &Targets, mib: u32) -> Result<()> {
     Ok(())
 }
 
-/// "bringing the backup back: 34 MiB (1.5 s)".
+/// "downloading the backup: 34 MiB (1.5 s)".
 fn seconds_of(said: &str, step: &str) -> Option<f64> {
     let line = said.lines().rfind(|line| line.starts_with(step) && line.ends_with(" s)"))?;
     line.rsplit_once('(')?.1.strip_suffix(" s)")?.parse().ok()
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn the_time_of_a_step_is_read_from_what_people_see() {
-        let said = "bringing the backup back: 10 of 34 MiB, 9 MiB/s, about 2 s left\nbringing the backup back: 34 MiB (1.5 s)\n";
-        assert_eq!(seconds_of(said, "bringing the backup back"), Some(1.5));
+        let said = "downloading the backup: 10 of 34 MiB, 9 MiB/s, about 2 s left\ndownloading the backup: 34 MiB (1.5 s)\n";
+        assert_eq!(seconds_of(said, "downloading the backup"), Some(1.5));
     }
 }

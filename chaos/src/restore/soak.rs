@@ -117,7 +117,7 @@ async fn play(cluster: &Cluster, rounds: usize, seed: u64, problems: &mut Vec<Ve
     let writers = Workload::start(&targets, &record, load)?;
     let scratch = Scratch::new(cluster, &targets)?;
     let mut soak = Soak { cluster, place, bucket, scratch, record, rng: StdRng::seed_from_u64(seed) };
-    soak.wait_for("--latest", "MiB, tried out").await?;
+    soak.wait_for("--latest", "MiB, verified").await?;
     let blows = [Blow::None, Blow::Server, Blow::Machine, Blow::Archive, Blow::Twice];
     let mut all: Vec<(Mood, Blow)> = Mood::ALL.iter().flat_map(|mood| blows.map(|blow| (*mood, blow))).collect();
     all.shuffle(&mut soak.rng);

@@ -55,7 +55,7 @@ rules:
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
     verbs: [get, create, update, delete]
-  # A copy of each snapshot is tried out.
+  # A copy of each snapshot is verified.
   - apiGroups: [batch]
     resources: [jobs]
     verbs: [get, create]

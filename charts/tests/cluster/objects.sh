@@ -161,8 +161,8 @@ refused "who may make no pods chooses no image" "another image" asks regent-edit
 refused "who may not read another namespace begins with no database of it" "read Databases and Secrets there" asks regent-edit "\"from\":{\"database\":\"shop\",\"namespace\":\"$system\"}"
 allowed "who may read it does" asks admin "\"from\":{\"database\":\"shop\",\"namespace\":\"$system\"}"
 allowed "everybody copies what is in his own" asks regent-edit '"from":{"database":"shop"}'
-refused "an instant says nothing of a store" "goes with" asks regent-edit '"from":{"store":"s3://b/p/shop","at":"2026-11-21T10:00:00Z"}'
-refused "from names one thing" "names one thing" asks regent-edit '"from":{"database":"shop","store":"s3://b/p/shop"}'
+refused "an instant says nothing of a store" 'or a snapshot' asks regent-edit '"from":{"store":"s3://b/p/shop","at":"2026-11-21T10:00:00Z"}'
+refused "from names one thing" 'exactly one source' asks regent-edit '"from":{"database":"shop","store":"s3://b/p/shop"}'
 refused "who may read no Secret has none used" "allowed to read them" asks regent-edit '"backup":{"store":"s3://b/p","secret":"c-regent"}'
 allowed "who may read it may have it used" asks regent-admin '"backup":{"store":"s3://b/p","secret":"c-regent"}'
 as admin PATCH "$kinds/databases/shop" '{"spec":{"backup":{"store":"s3://b/p","secret":"c-regent"},"settings":{"archive_command":"/bin/true"},"pod":{"spec":{"priorityClassName":"high"}}}}' $merge >/dev/null

@@ -53,7 +53,7 @@ impl World {
                 self.send(node, to, move |world| world.elect(to, true));
             }
             Output::Log(line) => {
-                if line.contains("is called off") {
+                if line.contains("is cancelled") {
                     self.coverage.note("replacements called off");
                 }
                 self.log(node, "decides", || line);

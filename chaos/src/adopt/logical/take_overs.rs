@@ -22,7 +22,11 @@ impl Scene<'_> {
     pub(super) async fn refuse_prepared(&self) -> Result<()> {
         self.there("shop", "BEGIN; INSERT INTO log VALUES ('promised'); PREPARE TRANSACTION 'promise'").await?;
         let refused = regentctl(self.cluster, &["take-over", "--yes"])?;
-        ensure!(words(&refused).contains("the old server goes on") && words(&refused).contains("promise"), "{}", words(&refused));
+        ensure!(
+            words(&refused).contains("the source server stays primary") && words(&refused).contains("promise"),
+            "{}",
+            words(&refused)
+        );
         self.there("shop", "COMMIT PREPARED 'promise'").await.map(drop)
     }
 
@@ -53,7 +57,7 @@ impl Scene<'_> {
             let mut is_taken = false;
             until("one of both takes writes", async || {
                 let plan = regentctl(self.cluster, &["take-over", "--dry-run"])?;
-                is_taken = words(&plan).contains("has taken over already");
+                is_taken = regent_core::Reason::NotAStandby.is_in(&words(&plan));
                 ensure!(is_taken || plan.status.success(), "{}", words(&plan));
                 Ok(true)
             })

@@ -20,10 +20,10 @@ pub(super) async fn restore(one: &Cluster, two: &Cluster, say: &impl Fn(&str)) -
     let until = Instant::now() + WHOLE;
     loop {
         let plan = words(&regentctl(one, &["restore", "--latest", "--dry-run"])?);
-        if plan.contains("MiB, tried out") {
+        if plan.contains("MiB, verified") {
             break;
         }
-        ensure_in_time!(Instant::now() < until, "the site that serves has no backup that was tried out: {plan}");
+        ensure_in_time!(Instant::now() < until, "the site that serves has no backup that was verified: {plan}");
         sleep(AGAIN).await;
     }
     say("the site that serves has a backup");

@@ -45,7 +45,7 @@ impl Soak<'_> {
         let after = self.instant_after().await?;
         let took = began.elapsed();
         let (good, said) = self.ask(lost).await?;
-        ensure!(!good && said.contains("nearest instant"), "{lost} lies in a gap: {said}");
+        ensure!(!good && said.contains("nearest restorable time"), "{lost} lies in a gap: {said}");
         Ok(format!("a new backup after {:.1} s; {}", took.as_secs_f64(), self.judge(after).await?))
     }
 
