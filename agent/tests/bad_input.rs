@@ -220,7 +220,7 @@ fn a_password_file_that_is_missing_or_empty_is_named() {
 #[test]
 fn a_port_in_use_is_named() {
     for (index, name, words) in
-        [(0, "peer", "set `listen.peer`"), (1, "api", "open API port"), (2, "read_write", "open router port")]
+        [(0, "peer", "in `listen.peer`"), (1, "api", "open API port"), (2, "read_write", "open router port")]
     {
         let mut member = Member::new();
         let taken = member.ports[index].local_addr().expect("bound");

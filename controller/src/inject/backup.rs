@@ -324,7 +324,7 @@ mod tests {
             &[(FROM_SECRET, "keys")],
         ] {
             let refused = said(all).unwrap_err().to_string();
-            let helps = ["say", "give", "without"].iter().any(|word| refused.contains(word));
+            let helps = ["use ", "specify", "give", "without"].iter().any(|word| refused.contains(word));
             assert!(refused.contains(all.last().unwrap().0) && helps, "{refused}");
         }
     }

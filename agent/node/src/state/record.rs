@@ -41,7 +41,7 @@ impl RecordFile {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound && self.mark().exists() => {
                 return Err(format!(
-                    "{} is gone: this member's fencing state is lost. If another member serves, replace this one (docs/operate/members.md, 'Replace a \
+                    "{} is gone: this member's durable state is lost. If another member serves, replace this one (docs/operate/members.md, 'Replace a \
                      member'); if none does, its data may be the only copy: put the file back, or keep the data and ask for help",
                     self.path.display()
                 ));
