@@ -4081,8 +4081,8 @@ spec:
           for: 30s
           labels: { severity: critical }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: nobody can write"
-            description: No member is writable under a lease. `regentctl list` says why nobody is appointed.
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: no writable primary"
+            description: No member is writable under a lease. `regentctl list` shows why none is promoted.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentClusterSilent
           expr: >-
@@ -4091,7 +4091,7 @@ spec:
           for: 2m
           labels: { severity: critical }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: no agent is heard any more"
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: no agent can be scraped"
             description: All agents of the cluster were scraped within the last hour, and none is now.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentTwoWritable
@@ -4099,8 +4099,8 @@ spec:
           for: 45s
           labels: { severity: critical }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: two servers say that they are writable"
-            description: For longer than two scrapes can disagree. Somebody has promoted a server by hand, or switched read_only off.
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: two servers report that they are writable"
+            description: This has lasted longer than scrape timing can explain. A server was promoted manually, or read_only was turned off.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentDegraded
           expr: max by (namespace, cluster) (regent_sync_mode{mode="degraded"}) == 1
@@ -4116,7 +4116,7 @@ spec:
           for: 5m
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: fewer replicas receive than a commit waits for"
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: fewer replicas are streaming than commits require"
             description: Commits wait (strict), or the cluster is about to degrade (sync).
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentNoCandidate
@@ -4125,7 +4125,7 @@ spec:
           labels: { severity: warning }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: no failover is possible"
-            description: Nobody but the primary may be appointed. `regentctl list` names the reason beside each member.
+            description: No replica can be promoted. `regentctl list` shows the reason for each member.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentPaused
           expr: max by (namespace, cluster) (regent_paused) == 1
@@ -4152,8 +4152,8 @@ spec:
           for: 5m
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the agent of {{ $labels.member }} is not heard any more"
-            description: It was scraped within the last hour, and is not now. A member that was removed on purpose is silent after an hour.
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the agent of {{ $labels.member }} cannot be scraped"
+            description: It was scraped within the last hour, and is not now. For a member that was removed on purpose, the alert clears after an hour.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentDatabaseDown
           expr: regent_db_up == 0 unless on (namespace, cluster, member) regent_role{role="witness"} == 1
@@ -4168,16 +4168,16 @@ spec:
           for: 2m
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} follows nobody"
-            description: The reason is beside it in `regentctl list`.
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} is not replicating"
+            description: "`regentctl list` shows the reason."
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentDataDiffer
           expr: max by (namespace, cluster, member) (regent_verify_differences) > 0
           for: 1m
           labels: { severity: critical }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} holds other data than the primary"
-            description: "`regentctl verify` names the tables, and says what is done or what stands against it."
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the data of {{ $labels.member }} differs from the primary's"
+            description: "`regentctl verify` lists the tables, and shows the repair or what blocks it."
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentReplicationLag
           expr: regent_replication_lag_seconds > 30
@@ -4209,30 +4209,30 @@ spec:
           labels: { severity: warning }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: health probes of {{ $labels.member }} keep failing"
-            description: Failures in a row for the health budget end the server's epoch.
+            description: If probes fail continuously for the health budget, the server's epoch ends.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentCondition
           expr: max by (namespace, cluster, member, what) (regent_errors) == 1
           for: 1m
           labels: { severity: critical }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} needs a human: {{ $labels.what }}"
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} needs attention: {{ $labels.what }}"
             description: A condition that lasts and does not heal by itself.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentRejoinFails
           expr: sum by (namespace, cluster, member) (increase(regent_rejoin_total{result="failed"}[15m])) > 1
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} does not come back"
-            description: Following or copying failed more than once in 15 minutes; the agent's log says why.
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} cannot rejoin"
+            description: Replication setup or recloning failed more than once in 15 minutes. See the agent's log.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentCopyStuck
           expr: changes(regent_rejoin_progress_ratio[10m]) == 0 and count_over_time(regent_rejoin_progress_ratio[10m]) > 15
           for: 5m
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the copy to {{ $labels.member }} makes no progress"
-            description: Network, space, or the donor's log.
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the reclone of {{ $labels.member }} makes no progress"
+            description: Check the network, free disk space and the donor's log.
             runbook: docs/operate/monitoring.md#alerts
     - name: regent-lease
       rules:
@@ -4243,21 +4243,21 @@ spec:
           labels: { severity: warning }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: lease renewals take {{ $value | humanizeDuration }}"
-            description: Network or processors are overloaded; a renewal that comes too late fences the primary.
+            description: The network or the CPUs are overloaded. A renewal that comes too late fences the primary.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentLeaseRenewalsFail
           expr: sum by (namespace, cluster, member, reason) (increase(regent_renew_failures_total[5m])) > 3
           labels: { severity: warning }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: lease renewals of {{ $labels.member }} fail ({{ $labels.reason }})"
-            description: Without a renewal the primary is stopped when its lease ends.
+            description: Without a renewal the primary is stopped when its lease expires.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentFenceFailed
           expr: sum by (namespace, cluster, member, method) (increase(regent_fence_total{result="failed"}[5m])) > 0
           labels: { severity: critical }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: fencing {{ $labels.member }} by {{ $labels.method }} failed"
-            description: The next harder method follows by itself. If "kill" failed, the machine must be restarted.
+            description: The agent escalates to the next method automatically. If "kill" failed, the machine must be restarted.
             runbook: docs/operate/monitoring.md#alerts
     - name: regent-change
       rules:
@@ -4273,7 +4273,7 @@ spec:
           labels: { severity: critical }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: three failovers or more in 30 minutes"
-            description: The cause remains, whoever serves. `regentctl history` has the reasons; `failover.min_interval_ms` slows it down.
+            description: The cause persists across primaries. `regentctl history` has the reasons; `failover.min_interval_ms` limits the rate.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentFailoverSlow
           expr: >-
@@ -4308,15 +4308,15 @@ spec:
           labels: { severity: critical }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: no majority of the agents is connected"
-            description: The primary stops when its lease ends, and nobody is promoted.
+            description: The primary stops when its lease expires, and no replica is promoted.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentAgentIsolated
           expr: regent_raft_has_leader < 1 unless on (namespace, cluster) max by (namespace, cluster) (regent_raft_has_leader) < 1
           for: 1m
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the agent of {{ $labels.member }} knows no leader, others do"
-            description: Its peer port (7001) is not reached, or its certificate is refused.
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the agent of {{ $labels.member }} sees no Raft leader, but others do"
+            description: Its peer port (7001) is unreachable, or its certificate is rejected.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentElectionsTooOften
           expr: max by (namespace, cluster) (increase(regent_raft_leader_changes_total[10m])) > 3
@@ -4342,37 +4342,37 @@ spec:
           labels: { severity: warning }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the router of {{ $labels.member }} refuses connections ({{ $labels.reason }})"
-            description: no_quorum means its agent hears no majority; hold_over that nobody became writable in time; silent and no_turn that clients do not say who they are.
+            description: no_quorum means that its agent cannot reach a majority; hold_over that no primary became writable in time; silent and no_turn that clients connect without logging in.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentServiceAstray
           expr: min by (namespace, cluster, member) (regent_published) == 0
           for: 30s
           labels: { severity: critical }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the Service does not lead to the primary {{ $labels.member }}"
-            description: The primary is writable and could not write its EndpointSlice. Routers lead to it all the same.
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the Service does not point to the primary {{ $labels.member }}"
+            description: The primary is writable but could not update its EndpointSlice. Routers still reach it.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentPublishRefused
           expr: sum by (namespace, cluster, member, reason) (increase(regent_publish_errors_total{reason=~"denied|unusable"}[10m])) > 0
           labels: { severity: critical }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} may not repoint the Service ({{ $labels.reason }})"
-            description: Its rights, the admission policy, or somebody else's object in the place of ours.
+            description: Check its RBAC permissions, the admission policy, and whether an unrelated object has the same name.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentPublishFails
           expr: sum by (namespace, cluster, member) (increase(regent_publish_errors_total{reason=~"timeout|error"}[10m])) > 5
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} reaches the API server badly"
-            description: Failovers go on; the Service follows when the API server answers again.
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: API server requests of {{ $labels.member }} keep failing"
+            description: Failovers still work. The Service is updated when the API server responds again.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentCertificateExpires
           expr: regent_certificate_expiry_timestamp_seconds - time() < 30 * 86400
           for: 10m
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the certificate of {{ $labels.member }}, or its CA, ends in {{ $value | humanizeDuration }}"
-            description: Afterwards no other member hears it. `regentctl certs rotate` makes new ones while everything runs.
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the certificate of {{ $labels.member }}, or its CA, expires in {{ $value | humanizeDuration }}"
+            description: After that, other members reject it. `regentctl certs rotate` renews certificates without downtime.
             runbook: docs/operate/monitoring.md#alerts
     - name: regent-backups
       rules:
@@ -4381,8 +4381,8 @@ spec:
           for: 2m
           labels: { severity: critical }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: what was written in the last {{ $value | humanizeDuration }} is in no backup"
-            description: If all members are lost now, so is this. regentctl backup status says why.
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the writes of the last {{ $value | humanizeDuration }} are not backed up"
+            description: They are lost if all members are lost now. regentctl backup status gives the cause.
             runbook: docs/backup/backups.md#what-to-watch
         - alert: RegentBackupMissing
           expr: >-
@@ -4391,7 +4391,7 @@ spec:
           for: 5m
           labels: { severity: critical }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: nobody stores the log any more"
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: WAL or binlog archiving has stopped"
             description: No archive process runs beside the primary, or there is no primary.
             runbook: docs/backup/backups.md#what-to-watch
         - alert: RegentBackupOld
@@ -4399,8 +4399,8 @@ spec:
           for: 10m
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the newest base is {{ $value | humanizeDuration }} old"
-            description: A restore takes longer with each day of log behind it. regentctl backup status says why the last one failed.
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the newest base backup is {{ $value | humanizeDuration }} old"
+            description: Each day of WAL or binlog to replay makes a restore slower. regentctl backup status shows why the last backup failed.
             runbook: docs/backup/backups.md#what-to-watch
         - alert: RegentBackupUntried
           expr: >-
@@ -4409,8 +4409,8 @@ spec:
           for: 2h
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the newest base could not be tried out"
-            description: It was read whole before it was stored, but did not become a primary that takes writes. regentctl backup status names it.
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the newest base backup could not be verified"
+            description: It was read completely before the upload, but did not start as a writable primary. regentctl backup status names it.
             runbook: docs/backup/backups.md#what-to-watch
         - alert: RegentRestoreDrillFailed
           expr: max by (namespace, cluster) (regent_backup_drill_failed) > 0
@@ -4425,15 +4425,15 @@ spec:
           for: 10m
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: there are instants of the last days to which nothing can be restored"
-            description: Log was lost before it was stored. regentctl backup list shows from when to when.
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the point-in-time recovery window has gaps"
+            description: WAL or binlog was lost before it was archived. regentctl backup list shows the gaps.
             runbook: docs/backup/backups.md#what-to-watch
         - alert: RegentBackupsMissed
           expr: min by (namespace, cluster) (regent_backup_made_ratio) < 0.99
           for: 10m
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $value | humanizePercentage }} of the planned bases were made"
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $value | humanizePercentage }} of the scheduled base backups succeeded"
             description: The log of regent archive on the replicas says why the others failed.
             runbook: docs/backup/backups.md#what-to-watch
     - name: regent-servers
@@ -4443,7 +4443,7 @@ spec:
           for: 5m
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} has {{ $value | humanizePercentage }} of its connections"
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.member }} uses {{ $value | humanizePercentage }} of its connection limit"
             description: Beyond the limit clients are refused. Raise max_connections, or give applications smaller pools.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentVolumeFilling
@@ -4452,14 +4452,14 @@ spec:
           labels: { severity: warning }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the volume of {{ $labels.member }} is {{ $value | humanizePercentage }} full"
-            description: A server without room takes no writes. Make the volume larger, or remove data.
+            description: A server with a full disk accepts no writes. Expand the volume, or remove data.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentOldTransaction
           expr: regent_db_oldest_transaction_seconds > 3600
           for: 5m
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: a transaction at {{ $labels.member }} is open since {{ $value | humanizeDuration }}"
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: a transaction on {{ $labels.member }} has been open for {{ $value | humanizeDuration }}"
             description: Old versions of rows are kept for it, and tables grow. End it, or have its application commit.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentTransactionIdsRunOut
@@ -4468,14 +4468,14 @@ spec:
           labels: { severity: critical }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: half of PostgreSQL's transaction ids are used up"
-            description: At 2.1 billion nothing is written any more. VACUUM FREEZE; look for old transactions, prepared ones and slots that hold it back.
+            description: Writes stop at 2.1 billion (wraparound). Run VACUUM FREEZE, and look for old transactions, prepared transactions and replication slots that block it.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentStatementLong
           expr: regent_db_longest_statement_seconds > 5
           for: 2m
           labels: { severity: info }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: a statement at {{ $labels.member }} runs for {{ $value | humanizeDuration }}"
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: a statement on {{ $labels.member }} has been running for {{ $value | humanizeDuration }}"
             description: Statements of more than 5 s were seen for 2 minutes. An index may be missing, or one waits for another.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentSessionsWait
@@ -4483,8 +4483,8 @@ spec:
           for: 2m
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $value }} sessions at {{ $labels.member }} wait for locks"
-            description: Somebody holds a lock for long, often an idle transaction or a change of a definition.
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $value }} sessions on {{ $labels.member }} are waiting for locks"
+            description: A lock has been held for a long time, often by an idle transaction or DDL.
             runbook: docs/operate/monitoring.md#alerts
         # Kubernetes' own figures: of the kubelets, and of kube-state-metrics.
         - alert: RegentServerBusy
@@ -4495,7 +4495,7 @@ spec:
           for: 5m
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.pod }}: the server takes {{ $value | humanizePercentage }} of the processors that it can count on"
+            summary: "{{ $labels.namespace }}/{{ $labels.pod }}: the server uses {{ $value | humanizePercentage }} of its CPU request"
             description: On a busy node it would get no more. Look for long statements, or give it more `cpu`.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentServerMemoryFull
@@ -4506,7 +4506,7 @@ spec:
           for: 15m
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.pod }}: the server takes {{ $value | humanizePercentage }} of its memory"
+            summary: "{{ $labels.namespace }}/{{ $labels.pod }}: the server uses {{ $value | humanizePercentage }} of its memory"
             description: Beyond the limit it is killed, and another member takes over. Fewer connections, smaller caches, or more `memory`.
             runbook: docs/operate/monitoring.md#alerts
     - name: regent-databases
@@ -4518,16 +4518,16 @@ spec:
           for: 1h
           labels: { severity: warning }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.database }} is not as its Database asks for, since an hour"
-            description: A change is stuck, or takes long. `kubectl get databases` says at what, and the remedy.
+            summary: "{{ $labels.namespace }}/{{ $labels.database }} has not matched its spec for an hour"
+            description: A change is stuck or slow. `kubectl get databases` shows the step and the remedy.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentDatabaseUnrecoverable
           expr: min by (namespace, database) (regent_database_condition{condition="Recoverable",reason!~"NoStore|Sleeping"}) == 0
           for: 1h
           labels: { severity: critical }
           annotations:
-            summary: "{{ $labels.namespace }}/{{ $labels.database }} cannot be brought back to this hour"
-            description: Its backups fail or stand still. `kubectl get databases` says why.
+            summary: "{{ $labels.namespace }}/{{ $labels.database }} cannot be restored to a recent point in time"
+            description: Its backups are failing or stalled. `kubectl get databases` shows the cause.
             runbook: docs/operate/monitoring.md#alerts
     - name: regent-controller
       rules:
@@ -4537,7 +4537,7 @@ spec:
           for: 5m
           labels: { severity: critical }
           annotations:
-            summary: No controller of Regent is heard any more
+            summary: No Regent controller can be scraped
             description: Databases run and fail over as before. Their new pods wait until a controller answers the webhook.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentControllerIdle
@@ -4545,14 +4545,14 @@ spec:
           for: 2m
           labels: { severity: warning }
           annotations:
-            summary: Controllers of Regent run, and none of them works
+            summary: Regent controllers are running, but none is the leader
             description: None holds the Lease; the controllers' logs say why.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentControllerErrors
           expr: sum by (object) (increase(regent_controller_reconcile_errors_total[15m])) > 3
           labels: { severity: warning }
           annotations:
-            summary: "The controller fails to keep objects: {{ $labels.object }}"
+            summary: "The controller fails to reconcile objects: {{ $labels.object }}"
             description: The controller's log names the cluster and the reason.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentPolicyMissing
@@ -4561,13 +4561,13 @@ spec:
           labels: { severity: warning }
           annotations:
             summary: "The admission policy {{ $labels.policy }} is not in force"
-            description: An agent that was frozen could take a primary Service back. helm upgrade makes the policy anew.
+            description: An agent that was frozen could take a primary Service back. Run helm upgrade to recreate the policy.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentInjectionRefused
           expr: sum(increase(regent_controller_injections_total{result="refused"}[15m])) > 0
           labels: { severity: warning }
           annotations:
-            summary: A pod that asks for Regent was refused
+            summary: A pod labeled for Regent injection was refused
             description: An Event in the pod's namespace says what to add.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentWebhookCertificateExpires
@@ -4575,8 +4575,8 @@ spec:
           for: 10m
           labels: { severity: critical }
           annotations:
-            summary: The webhook's certificate ends in {{ $value | humanizeDuration }}
-            description: It should have been renewed long before. Afterwards no new database pod starts.
+            summary: The webhook's certificate expires in {{ $value | humanizeDuration }}
+            description: Its renewal is long overdue. After it expires, no new database pod starts.
             runbook: docs/operate/monitoring.md#alerts
 ---
 # Source: regent/templates/monitors.yaml

@@ -189,40 +189,40 @@ automountServiceAccountToken: false
             "description": "A MySQL, MariaDB or PostgreSQL database that survives the loss of a node.",
             "properties": {
               "spec": {
-                "description": "What the database shall be. Only `engine` must be given.",
+                "description": "The desired state of the database. Only `engine` is required.",
                 "properties": {
                   "backup": {
-                    "description": "Where backups go. Absent: to the store of the installation, if it has one.",
+                    "description": "Backup configuration. Default: the installation's backup repository, if it has one.",
                     "nullable": true,
                     "properties": {
                       "at": {
-                        "description": "When a copy is made: \"02:30 Europe/Berlin\", or a line of cron. Absent: a minute of the night.",
+                        "description": "Base backup schedule: \"02:30 Europe/Berlin\", or a cron expression. Default: a time at night.",
                         "nullable": true,
                         "type": "string"
                       },
                       "drillAt": {
-                        "description": "When a restore drill runs: a schedule as for `at`, or \"off\". Absent: daily, an hour before a base backup.",
+                        "description": "When a restore drill runs: a schedule as for `at`, or \"off\". Default: daily, an hour before a base backup.",
                         "nullable": true,
                         "type": "string"
                       },
                       "keep": {
-                        "description": "How long backups are kept: \"7d 4w 12m\".",
+                        "description": "Retention in days, weeks and months: \"7d 4w 12m\".",
                         "nullable": true,
                         "type": "string"
                       },
                       "keySecret": {
-                        "description": "Secret with the key by which everything is encrypted.",
+                        "description": "Secret with the key that encrypts all backups.",
                         "nullable": true,
                         "type": "string"
                       },
                       "secret": {
-                        "description": "Secret with the store's options and keys. Absent: what the pods' service account may.",
+                        "description": "Secret with the repository's options and credentials. Default: the identity of the pods' service account.",
                         "nullable": true,
                         "type": "string"
                       },
                       "store": {
                         "default": "",
-                        "description": "s3://bucket/path, gs://bucket/path or az://container/path; none: no backups are made. Empty: the store of the installation.",
+                        "description": "Backup repository: s3://bucket/path, gs://bucket/path or az://container/path; none disables backups. Empty: the\ninstallation's repository.",
                         "type": "string"
                       }
                     },
@@ -230,19 +230,19 @@ automountServiceAccountToken: false
                   },
                   "cpu": {
                     "default": "1",
-                    "description": "Processors that each member can count on: \"2\", \"500m\".",
+                    "description": "CPU request of each member: \"2\", \"500m\".",
                     "pattern": "^([0-9]+m|[0-9]+(\\.[0-9]{1,3})?)$",
                     "type": "string",
                     "x-kubernetes-validations": [
                       {
-                        "message": "a server needs a share of a processor: say at least cpu: 100m",
+                        "message": "a server needs at least cpu: 100m",
                         "rule": "quantity(self).isGreaterThan(quantity('0'))"
                       }
                     ]
                   },
                   "durability": {
                     "default": "sync",
-                    "description": "What an acknowledged write has survived. It counts when the database is made; later: `regentctl config set durability=…`.",
+                    "description": "Durability of acknowledged writes. Applies only at creation; change it later with `regentctl config set durability=…`.",
                     "enum": [
                       "sync",
                       "strict",
@@ -251,13 +251,13 @@ automountServiceAccountToken: false
                     "type": "string",
                     "x-kubernetes-validations": [
                       {
-                        "message": "durability counts when the database is made; now: regentctl config set durability=…",
+                        "message": "durability applies only at creation; to change it, run regentctl config set durability=…",
                         "rule": "self == oldSelf"
                       }
                     ]
                   },
                   "engine": {
-                    "description": "Which server: mysql, mariadb or postgres. It cannot change.",
+                    "description": "Database engine: mysql, mariadb or postgres. Immutable.",
                     "enum": [
                       "mysql",
                       "mariadb",
@@ -266,52 +266,52 @@ automountServiceAccountToken: false
                     "type": "string",
                     "x-kubernetes-validations": [
                       {
-                        "message": "the engine cannot change: make another Database",
+                        "message": "the engine cannot change: create another Database",
                         "rule": "self == oldSelf"
                       }
                     ]
                   },
                   "firstSchema": {
-                    "description": "ConfigMap with scripts (*.sql, *.sh, *.sql.gz) that run once, in the order of their names, when a new database is made: its first\nschema.",
+                    "description": "ConfigMap with the initial schema: scripts (*.sql, *.sh, *.sql.gz) that run once, in name order, when a new database is\ncreated.",
                     "nullable": true,
                     "type": "string"
                   },
                   "from": {
-                    "description": "What the database begins with: another one as it was, a backup, or what is in a store. Absent: it begins empty.",
+                    "description": "Source to bootstrap from: another database, a backup or a backup repository. Default: an empty database.",
                     "nullable": true,
                     "properties": {
                       "at": {
-                        "description": "The instant as which it is taken: 2026-11-21T10:00:00Z. Absent: with everything that was archived.",
+                        "description": "Point in time to restore to: 2026-11-21T10:00:00Z. Default: the end of the archive.",
                         "nullable": true,
                         "type": "string"
                       },
                       "backup": {
-                        "description": "An object of kind Backup: the database as it was then. With `at`, a snapshot and the log behind it.",
+                        "description": "Backup object to restore. With `at`, it must be a snapshot, and archived WAL or binlog is replayed on it.",
                         "nullable": true,
                         "type": "string"
                       },
                       "database": {
-                        "description": "Another Database, which goes on as it is.",
+                        "description": "Source Database. It is not changed.",
                         "nullable": true,
                         "type": "string"
                       },
                       "keySecret": {
-                        "description": "Secret with the key of an encrypted store. Absent: that of `backup`.",
+                        "description": "Secret with that repository's encryption key. Default: that of `backup`.",
                         "nullable": true,
                         "type": "string"
                       },
                       "namespace": {
-                        "description": "The namespace of `database` or `backup`. Absent: this one. In another one you must be allowed to read Databases and Secrets.",
+                        "description": "The namespace of `database` or `backup`. Default: this one. In another one you must be allowed to read Databases and Secrets.",
                         "nullable": true,
                         "type": "string"
                       },
                       "secret": {
-                        "description": "Secret that opens that store. Absent: that of `backup`.",
+                        "description": "Secret with that repository's credentials. Default: that of `backup`.",
                         "nullable": true,
                         "type": "string"
                       },
                       "store": {
-                        "description": "Where there is no Database any more: the folder of a cluster in its store, and an instant,\ns3://bucket/path/NAMESPACE/NAME?at=2026-11-21T10:00:00Z.",
+                        "description": "For a Database that no longer exists: its folder in the backup repository and a point in time,\ns3://bucket/path/NAMESPACE/NAME?at=2026-11-21T10:00:00Z.",
                         "nullable": true,
                         "type": "string"
                       }
@@ -319,14 +319,14 @@ automountServiceAccountToken: false
                     "type": "object"
                   },
                   "image": {
-                    "description": "Repository of the image, without a tag, where it is not the official one: a mirror's name.",
+                    "description": "Image repository without a tag, such as a mirror. Default: the official image.",
                     "nullable": true,
                     "pattern": "^[a-z0-9][-a-zA-Z0-9._/:]*$",
                     "type": "string"
                   },
                   "members": {
                     "default": 3,
-                    "description": "Servers that hold the data: one more than twice the number that may fail at a time. 1 survives no loss; 2 survive one of data, and\nthen take no writes.",
+                    "description": "Number of servers: 2n+1 tolerate n failures. 1 tolerates none; 2 keep the data after one failure, but stop accepting\nwrites.",
                     "format": "int32",
                     "maximum": 7.0,
                     "minimum": 1.0,
@@ -334,7 +334,7 @@ automountServiceAccountToken: false
                   },
                   "memory": {
                     "default": "2Gi",
-                    "description": "Memory of each server. Its caches and connections follow from it.",
+                    "description": "Memory of each server. Cache sizes and the connection limit are derived from it.",
                     "pattern": "^[0-9]+(Mi|Gi)$",
                     "type": "string",
                     "x-kubernetes-validations": [
@@ -345,7 +345,7 @@ automountServiceAccountToken: false
                     ]
                   },
                   "pod": {
-                    "description": "Laid over the pod template: {spec: {tolerations: […]}, metadata: {annotations: {…}}}. Who may not make pods in the\nnamespace may only say where they run.",
+                    "description": "Merged into the pod template: {spec: {tolerations: […]}, metadata: {annotations: {…}}}. Users who cannot create pods in\nthe namespace may only set scheduling fields.",
                     "type": "object",
                     "x-kubernetes-preserve-unknown-fields": true
                   },
@@ -355,45 +355,45 @@ automountServiceAccountToken: false
                     "type": "boolean"
                   },
                   "restarts": {
-                    "description": "When servers may be restarted for a change: \"Sun 02:00-05:00 Europe/Berlin\", \"Sat,Sun 22:00-04:00\" (UTC). Absent: at once. What has\nbegun is finished.",
+                    "description": "Maintenance window for restarts: \"Sun 02:00-05:00 Europe/Berlin\", \"Sat,Sun 22:00-04:00\" (UTC). Default: any time. A\nrollout that has started runs to completion.",
                     "nullable": true,
                     "pattern": "^((Mon|Tue|Wed|Thu|Fri|Sat|Sun)(,(Mon|Tue|Wed|Thu|Fri|Sat|Sun))* )?([01][0-9]|2[0-3]):[0-5][0-9]-([01][0-9]|2[0-3]):[0-5][0-9]( [A-Za-z]+(/[-+A-Za-z0-9_]+)*)?$",
                     "type": "string"
                   },
                   "restoreTo": {
-                    "description": "Brings it back in place, once for each new value: an instant (2026-11-21T10:00:00Z), latest, or before and a transaction. Then\ndone, which removes what was kept of the time before, or undo. What it is made with counts for nothing. status.restore tells.",
+                    "description": "Restores in place, once for each new value: a point in time (2026-11-21T10:00:00Z), latest, or before and a transaction.\nThen set done, which deletes the pre-restore data, or undo. A value set at creation is ignored. See status.restore.",
                     "nullable": true,
                     "type": "string"
                   },
                   "running": {
                     "default": true,
-                    "description": "false: it sleeps. All servers are stopped in order, the data stay.",
+                    "description": "Set to false to stop all servers cleanly. The data is retained.",
                     "type": "boolean"
                   },
                   "settings": {
                     "additionalProperties": {
                       "type": "string"
                     },
-                    "description": "Settings of the server, by their names in its manual: {max_connections: \"500\"}. They win over those that follow from cpu and memory.",
+                    "description": "Database parameters: {max_connections: \"500\"}. They override those derived from cpu and memory.",
                     "type": "object"
                   },
                   "snapshots": {
-                    "description": "Snapshots of a replica's volume, taken by the storage again and again. Absent: only those that somebody asks for.",
+                    "description": "Scheduled snapshots of a replica's volume. Default: snapshots only on request.",
                     "nullable": true,
                     "properties": {
                       "class": {
-                        "description": "VolumeSnapshotClass. Absent: the default one of the volume's driver.",
+                        "description": "VolumeSnapshotClass. Default: the default one of the volume's driver.",
                         "nullable": true,
                         "type": "string"
                       },
                       "every": {
-                        "description": "The time between two: 30m, 6h, 1d.",
+                        "description": "Interval between snapshots: 30m, 6h, 1d.",
                         "pattern": "^[1-9][0-9]{0,3}[mhd]$",
                         "type": "string"
                       },
                       "keep": {
                         "default": 7,
-                        "description": "How many that were tried out are kept.",
+                        "description": "Number of verified snapshots to retain.",
                         "format": "int32",
                         "maximum": 1000.0,
                         "minimum": 1.0,
@@ -407,29 +407,29 @@ automountServiceAccountToken: false
                   },
                   "storage": {
                     "default": "10Gi",
-                    "description": "Size of each member's volume. It may only grow; a size that no volume has reached can be taken back.",
+                    "description": "Size of each member's volume. It can only grow, but an increase that no volume has reached can be reverted.",
                     "pattern": "^[0-9]+(Mi|Gi|Ti)$",
                     "type": "string",
                     "x-kubernetes-validations": [
                       {
-                        "message": "no server's first data fit into less than 256Mi of storage",
+                        "message": "a server needs at least 256Mi of storage",
                         "rule": "quantity(self).compareTo(quantity('256Mi')) >= 0"
                       }
                     ]
                   },
                   "storageClass": {
-                    "description": "StorageClass of the volumes. Absent: the cluster's default.",
+                    "description": "StorageClass of the volumes. Default: the cluster's default.",
                     "nullable": true,
                     "type": "string"
                   },
                   "storageLimit": {
-                    "description": "How far the volumes grow by themselves, a quarter at a time, whenever one is 80 % full. Absent: not at all.",
+                    "description": "Limit for automatic expansion: volumes grow by a quarter whenever one is 80 % full. Default: no automatic expansion.",
                     "nullable": true,
                     "pattern": "^[0-9]+(Mi|Gi|Ti)$",
                     "type": "string"
                   },
                   "version": {
-                    "description": "Version of the server, as the official image's tag has it: \"8.4\", \"17\". Absent: the newest tested one when the database is made, which\nthen stays. A higher one is an upgrade; another series of MySQL or MariaDB, and another major version of PostgreSQL, waits for your\nword.",
+                    "description": "Server version, as a tag of the official image: \"8.4\", \"17\". Default: the newest tested version at creation, which is then\nkept. Raising it starts an upgrade; a major upgrade waits for your confirmation.",
                     "nullable": true,
                     "pattern": "^[0-9]+(\\.[0-9]+){0,2}$",
                     "type": "string"
@@ -441,15 +441,15 @@ automountServiceAccountToken: false
                 "type": "object",
                 "x-kubernetes-validations": [
                   {
-                    "message": "a database begins once: to restore, make another Database with `from`",
+                    "message": "`from` applies only at creation: to restore, create another Database with `from`",
                     "rule": "!has(self.from) || (has(oldSelf.from) && self.from == oldSelf.from)"
                   },
                   {
-                    "message": "volumes cannot change their class: make another Database with `from`",
+                    "message": "volumes cannot change their class: create another Database with `from`",
                     "rule": "has(self.storageClass) == has(oldSelf.storageClass) && (!has(self.storageClass) || self.storageClass == oldSelf.storageClass)"
                   },
                   {
-                    "message": "firstSchema counts when the database is made: change the schema by SQL",
+                    "message": "firstSchema applies only at creation: change the schema with SQL",
                     "rule": "has(self.firstSchema) == has(oldSelf.firstSchema) && (!has(self.firstSchema) || self.firstSchema == oldSelf.firstSchema)"
                   },
                   {
@@ -457,17 +457,17 @@ automountServiceAccountToken: false
                     "rule": "!has(self.storageLimit) || quantity(self.storageLimit).compareTo(quantity(self.storage)) >= 0"
                   },
                   {
-                    "message": "`from` names one thing: a database, a backup, or the folder of a cluster in its store",
+                    "message": "`from` takes exactly one source: a database, a backup, or a cluster's folder in a backup repository",
                     "rule": "!has(self.from) || [has(self.from.database), has(self.from.backup), has(self.from.store)].exists_one(given, given)"
                   },
                   {
-                    "message": "`from.at` goes with `database` or a snapshot: a store takes it as ?at=… behind the folder",
+                    "message": "`from.at` needs `database` or a snapshot: with `store`, append ?at=… to the folder",
                     "rule": "!has(self.from) || !has(self.from.at) || !has(self.from.store)"
                   }
                 ]
               },
               "status": {
-                "description": "What is so.",
+                "description": "The observed state of the database.",
                 "nullable": true,
                 "properties": {
                   "accounts": {
@@ -479,44 +479,44 @@ automountServiceAccountToken: false
                     "type": "object"
                   },
                   "backup": {
-                    "description": "How backups are made: as `spec.backup` says, or the installation.",
+                    "description": "Effective backup configuration, from `spec.backup` or the installation's defaults.",
                     "nullable": true,
                     "properties": {
                       "at": {
-                        "description": "When a copy is made: \"02:30 Europe/Berlin\", or a line of cron. Absent: a minute of the night.",
+                        "description": "Base backup schedule: \"02:30 Europe/Berlin\", or a cron expression. Default: a time at night.",
                         "nullable": true,
                         "type": "string"
                       },
                       "drillAt": {
-                        "description": "When a restore drill runs: a schedule as for `at`, or \"off\". Absent: daily, an hour before a base backup.",
+                        "description": "When a restore drill runs: a schedule as for `at`, or \"off\". Default: daily, an hour before a base backup.",
                         "nullable": true,
                         "type": "string"
                       },
                       "keep": {
-                        "description": "How long backups are kept: \"7d 4w 12m\".",
+                        "description": "Retention in days, weeks and months: \"7d 4w 12m\".",
                         "nullable": true,
                         "type": "string"
                       },
                       "keySecret": {
-                        "description": "Secret with the key by which everything is encrypted.",
+                        "description": "Secret with the key that encrypts all backups.",
                         "nullable": true,
                         "type": "string"
                       },
                       "secret": {
-                        "description": "Secret with the store's options and keys. Absent: what the pods' service account may.",
+                        "description": "Secret with the repository's options and credentials. Default: the identity of the pods' service account.",
                         "nullable": true,
                         "type": "string"
                       },
                       "store": {
                         "default": "",
-                        "description": "s3://bucket/path, gs://bucket/path or az://container/path; none: no backups are made. Empty: the store of the installation.",
+                        "description": "Backup repository: s3://bucket/path, gs://bucket/path or az://container/path; none disables backups. Empty: the\ninstallation's repository.",
                         "type": "string"
                       }
                     },
                     "type": "object"
                   },
                   "binding": {
-                    "description": "The Secret that applications use, where service bindings look for it.",
+                    "description": "The connection Secret, for service bindings.",
                     "nullable": true,
                     "properties": {
                       "name": {
@@ -533,18 +533,18 @@ automountServiceAccountToken: false
                     "default": [],
                     "description": "Serving, Redundant, Settled, Recoverable.",
                     "items": {
-                      "description": "One of the few things that count.",
+                      "description": "A status condition.",
                       "properties": {
                         "lastTransitionTime": {
-                          "description": "Since when, RFC 3339.",
+                          "description": "When the status last changed, RFC 3339.",
                           "type": "string"
                         },
                         "message": {
-                          "description": "Why, and the remedy.",
+                          "description": "The cause and the remedy.",
                           "type": "string"
                         },
                         "reason": {
-                          "description": "Why, in one word.",
+                          "description": "A stable reason code.",
                           "type": "string"
                         },
                         "status": {
@@ -552,7 +552,7 @@ automountServiceAccountToken: false
                           "type": "string"
                         },
                         "type": {
-                          "description": "Which.",
+                          "description": "Serving, Redundant, Settled or Recoverable.",
                           "type": "string"
                         }
                       },
@@ -569,30 +569,30 @@ automountServiceAccountToken: false
                   },
                   "copies": {
                     "default": "",
-                    "description": "Members that have all data, of those that shall.",
+                    "description": "Members that have all data, out of the desired number.",
                     "type": "string"
                   },
                   "dataVersion": {
-                    "description": "What the server that served last says of its version; empty before the first start.",
+                    "description": "Version reported by the latest primary; empty before the first start.",
                     "nullable": true,
                     "type": "string"
                   },
                   "observedGeneration": {
                     "default": 0,
-                    "description": "The newest change of `spec` that this speaks of.",
+                    "description": "The generation of `spec` that this status describes.",
                     "format": "int64",
                     "type": "integer"
                   },
                   "passwords": {
-                    "description": "The last new passwords that were asked for by the annotation regent.dev/new-passwords.",
+                    "description": "The last password rotation requested by the annotation regent.dev/new-passwords.",
                     "nullable": true,
                     "properties": {
                       "asked": {
-                        "description": "In which words.",
+                        "description": "The annotation's value.",
                         "type": "string"
                       },
                       "says": {
-                        "description": "What has become of it, and until when the old ones are good.",
+                        "description": "Progress or outcome, and when the old passwords expire.",
                         "type": "string"
                       }
                     },
@@ -603,21 +603,21 @@ automountServiceAccountToken: false
                     "type": "object"
                   },
                   "recovery": {
-                    "description": "The instants to which it can be brought back.",
+                    "description": "The point-in-time recovery window.",
                     "nullable": true,
                     "properties": {
                       "earliest": {
-                        "description": "The first one, RFC 3339.",
+                        "description": "Earliest restorable time, RFC 3339.",
                         "type": "string"
                       },
                       "gaps": {
                         "default": 0,
-                        "description": "Spans in between that cannot be had.",
+                        "description": "Intervals in between that cannot be restored.",
                         "format": "int32",
                         "type": "integer"
                       },
                       "latest": {
-                        "description": "The last one.",
+                        "description": "Latest restorable time.",
                         "type": "string"
                       }
                     },
@@ -628,26 +628,26 @@ automountServiceAccountToken: false
                     "type": "object"
                   },
                   "restore": {
-                    "description": "The last restore in place that was asked for, by spec.restoreTo or the annotation regent.dev/restore.",
+                    "description": "The last in-place restore requested by spec.restoreTo or the annotation regent.dev/restore.",
                     "nullable": true,
                     "properties": {
                       "asked": {
-                        "description": "As it was said.",
+                        "description": "The requested value.",
                         "type": "string"
                       },
                       "beside": {
                         "default": "",
-                        "description": "What the annotation said then, as long as it does: no wish any more.",
+                        "description": "The annotation's value at that time. It is ignored until it changes.",
                         "type": "string"
                       },
                       "by": {
                         "default": "",
-                        "description": "The pod whose member does it.",
+                        "description": "The pod that runs the restore.",
                         "type": "string"
                       },
                       "earlier": {
                         "default": [],
-                        "description": "Instants that were asked for before: an old manifest that is applied anew brings nothing back.",
+                        "description": "Values requested earlier, so that reapplying an old manifest does not start a restore.",
                         "items": {
                           "type": "string"
                         },
@@ -655,21 +655,21 @@ automountServiceAccountToken: false
                       },
                       "field": {
                         "default": "",
-                        "description": "The last value of spec.restoreTo that was heard.",
+                        "description": "The last processed value of spec.restoreTo.",
                         "type": "string"
                       },
                       "number": {
                         "default": "",
-                        "description": "Which of its restores it is; empty while that is not known.",
+                        "description": "The restore's ID on that member; empty while unknown.",
                         "type": "string"
                       },
                       "over": {
                         "default": false,
-                        "description": "Whether it has ended.",
+                        "description": "Whether the restore has finished.",
                         "type": "boolean"
                       },
                       "says": {
-                        "description": "How far it is, or how it has ended.",
+                        "description": "Progress or outcome.",
                         "type": "string"
                       }
                     },
@@ -681,12 +681,12 @@ automountServiceAccountToken: false
                   },
                   "says": {
                     "default": "",
-                    "description": "What is wrong, and the remedy; empty if nothing is.",
+                    "description": "The current problem and its remedy; empty if there is none.",
                     "type": "string"
                   },
                   "serving": {
                     "default": "",
-                    "description": "The pod that takes writes; \"none\" if there is none.",
+                    "description": "The primary's pod; \"none\" if there is none.",
                     "type": "string"
                   },
                   "settings": {
@@ -694,7 +694,7 @@ automountServiceAccountToken: false
                       "type": "string"
                     },
                     "default": {},
-                    "description": "The settings that the servers get from this object, and where each comes from.",
+                    "description": "The database parameters that this object sets, and the source of each.",
                     "type": "object"
                   },
                   "storage": {
@@ -703,11 +703,11 @@ automountServiceAccountToken: false
                     "type": "string"
                   },
                   "switchover": {
-                    "description": "The last change of primary that was asked for by the annotation regent.dev/switchover.",
+                    "description": "The last switchover requested by the annotation regent.dev/switchover.",
                     "nullable": true,
                     "properties": {
                       "asked": {
-                        "description": "As the annotation said it.",
+                        "description": "The annotation's value.",
                         "type": "string"
                       },
                       "from": {
@@ -716,7 +716,7 @@ automountServiceAccountToken: false
                         "type": "string"
                       },
                       "says": {
-                        "description": "What has become of it.",
+                        "description": "Progress or outcome.",
                         "type": "string"
                       },
                       "waiting": {
@@ -751,33 +751,33 @@ automountServiceAccountToken: false
                     "type": "object"
                   },
                   "upgrade": {
-                    "description": "The way to another series of servers, until all have it.",
+                    "description": "Progress of a major upgrade, until all servers have the new version.",
                     "nullable": true,
                     "properties": {
                       "asked": {
                         "default": "",
-                        "description": "The word that was heeded last, as the annotation said it (PostgreSQL).",
+                        "description": "The last processed value of the confirmation annotation (PostgreSQL).",
                         "type": "string"
                       },
                       "failed": {
                         "default": "",
-                        "description": "Why the data were not upgraded when that was asked for last (PostgreSQL).",
+                        "description": "Why the last upgrade attempt failed (PostgreSQL).",
                         "type": "string"
                       },
                       "from": {
-                        "description": "The version that they had.",
+                        "description": "The previous version.",
                         "type": "string"
                       },
                       "says": {
-                        "description": "How far it is, and who decides.",
+                        "description": "Progress, and any confirmation that is needed.",
                         "type": "string"
                       },
                       "since": {
-                        "description": "Since when it is wanted, RFC 3339.",
+                        "description": "When it was requested, RFC 3339.",
                         "type": "string"
                       },
                       "to": {
-                        "description": "The version that they get.",
+                        "description": "The target version.",
                         "type": "string"
                       }
                     },
@@ -795,7 +795,7 @@ automountServiceAccountToken: false
                     "type": "string"
                   },
                   "volumes": {
-                    "description": "Size of the largest volume that there is: `spec.storage` cannot be less.",
+                    "description": "Size of the largest existing volume: `spec.storage` cannot be less.",
                     "nullable": true,
                     "type": "string"
                   }
@@ -810,11 +810,11 @@ automountServiceAccountToken: false
             "type": "object",
             "x-kubernetes-validations": [
               {
-                "message": "the name of a database has at most 40 lower-case letters, digits and '-', a letter first: names of Services are made of it",
+                "message": "a database name has at most 40 lower-case letters, digits and '-', and starts with a letter: Service names are derived from it",
                 "rule": "self.metadata.name.matches('^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$')"
               },
               {
-                "message": "a volume cannot shrink: make another Database with `from`",
+                "message": "a volume cannot shrink: create another Database with `from`",
                 "rule": "self.spec.storage == oldSelf.spec.storage || quantity(self.spec.storage).compareTo(quantity(oldSelf.spec.storage)) >= 0 || (has(self.status) && has(self.status.volumes) && quantity(self.spec.storage).compareTo(quantity(self.status.volumes)) >= 0)"
               }
             ]
@@ -890,24 +890,24 @@ automountServiceAccountToken: false
         "name": "v1alpha1",
         "schema": {
           "openAPIV3Schema": {
-            "description": "A complete copy of a Database in its store, or a snapshot of its volume.",
+            "description": "A base backup of a Database in its backup repository, or a volume snapshot.",
             "properties": {
               "spec": {
-                "description": "A complete copy of a database. Make one, and a backup is made now; those of the schedule appear by themselves. How long it is kept is\nthe Database's to say: `backup.keep`. Deleting this object deletes no data; a snapshot goes with it.",
+                "description": "A full backup of a database. Creating this object starts a backup; scheduled backups appear automatically. The Database's\n`backup.keep` sets the retention. Deleting this object keeps a base backup, but deletes a snapshot.",
                 "properties": {
                   "database": {
                     "description": "The Database, in this namespace.",
                     "type": "string",
                     "x-kubernetes-validations": [
                       {
-                        "message": "a backup is of one database for good: make another Backup",
+                        "message": "the database of a backup cannot change: create another Backup",
                         "rule": "self == oldSelf"
                       }
                     ]
                   },
                   "method": {
                     "default": "copy",
-                    "description": "copy: into the store. snapshot: of a replica's volume, by the storage; it is there in seconds, and lives where the volume lives.",
+                    "description": "copy: a base backup in the backup repository. snapshot: a snapshot of a replica's volume; it takes seconds, and stays in\nthe volume's storage system.",
                     "enum": [
                       "copy",
                       "snapshot"
@@ -915,13 +915,13 @@ automountServiceAccountToken: false
                     "type": "string",
                     "x-kubernetes-validations": [
                       {
-                        "message": "a backup is made once: make another Backup",
+                        "message": "the method of a backup cannot change: create another Backup",
                         "rule": "self == oldSelf"
                       }
                     ]
                   },
                   "snapshotClass": {
-                    "description": "VolumeSnapshotClass of a snapshot. Absent: the default one of the volume's driver.",
+                    "description": "VolumeSnapshotClass of a snapshot. Default: the default one of the volume's driver.",
                     "nullable": true,
                     "type": "string"
                   }
@@ -932,52 +932,52 @@ automountServiceAccountToken: false
                 "type": "object"
               },
               "status": {
-                "description": "How a backup is.",
+                "description": "The status of a backup.",
                 "nullable": true,
                 "properties": {
                   "asked": {
                     "default": "",
-                    "description": "When it was asked for, RFC 3339; empty for one of the schedule.",
+                    "description": "When it was requested, RFC 3339; empty for a scheduled backup.",
                     "type": "string"
                   },
                   "at": {
                     "default": "",
-                    "description": "The first instant to which it can be brought, RFC 3339.",
+                    "description": "The earliest time to which it can be restored, RFC 3339.",
                     "type": "string"
                   },
                   "by": {
                     "default": "",
-                    "description": "The member that has made it.",
+                    "description": "The member that took it.",
                     "type": "string"
                   },
                   "founding": {
                     "default": "",
-                    "description": "Whose data it has, where a restore or an upgrade has replaced them since; empty: those that the database has.",
+                    "description": "Backup history ID, if a restore or upgrade has since replaced the data; empty for the current history.",
                     "type": "string"
                   },
                   "id": {
                     "default": "",
-                    "description": "Its name in the store.",
+                    "description": "Its ID in the backup repository.",
                     "type": "string"
                   },
                   "says": {
                     "default": "",
-                    "description": "What it waits for; empty once it is there.",
+                    "description": "What it is waiting for; empty once it is complete.",
                     "type": "string"
                   },
                   "state": {
                     "default": "",
-                    "description": "Waiting, Making, Ready, or Verified: it was started and read after it had been stored. A snapshot that is to be tried out is Taken,\nFailed if that goes wrong, and Ready if nobody could do it.",
+                    "description": "Waiting, Making, Ready, or Verified: a server was started on the stored backup and read it. A snapshot is Taken until it\nis verified, Failed if verification fails, and Ready if verification could not run.",
                     "type": "string"
                   },
                   "stored": {
                     "default": "",
-                    "description": "What it takes in the store; of a snapshot, the size of its volume.",
+                    "description": "Its size in the backup repository; for a snapshot, the size of its volume.",
                     "type": "string"
                   },
                   "version": {
                     "default": "",
-                    "description": "Version of that member's server: a restore needs its series.",
+                    "description": "That member's server version. A restore needs the same major version.",
                     "type": "string"
                   }
                 },
@@ -1049,7 +1049,7 @@ rules:
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
     verbs: [get, create, update, delete]
-  # A copy of each snapshot is tried out.
+  # A copy of each snapshot is verified.
   - apiGroups: [batch]
     resources: [jobs]
     verbs: [get, create]
