@@ -57,8 +57,8 @@ def roll_to_the_new_image(cluster):
     old, new, carried = cluster.install, Install("18"), directory()
     for install in (old, new):
         run("mount", "--mkdir", "--bind", carried, install.root / "regent-older")
-    shutil.copy(PROGRAMS / "regent", old.root)
-    run("chroot", old.root, "/regent", "carry", "--program", old.server, "/regent-older")
+    shutil.copy(PROGRAMS / "regent", old.root / "carry")
+    run("chroot", old.root, "/carry", "carry", "--program", old.server, "/regent-older")
     cluster.install = new
     for member in reversed(cluster.members):
         member.stop()

@@ -24,5 +24,8 @@ def pytest_runtest_makereport():
 def empty_cluster():
     """Cleans up before a test, so that a cluster kept with --keep still shows the last failure."""
     random.seed(os.environ.get("SEED", "1"))
+    for namespace in (PROD, COPY):
+        namespace.kubectl("delete", "namespace", namespace.name, "--ignore-not-found", "--wait=false")
+        namespace.kubectl("delete", "pods", "--all", "--now", "--wait=false")
     SYSTEM.kubectl("delete", "namespace", PROD.name, COPY.name, "--ignore-not-found", "--timeout=300s")
     provision("volumes.sh", "reset")
