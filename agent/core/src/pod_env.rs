@@ -1,15 +1,39 @@
 //! The environment variables through which the webhook configures an agent. Running pods keep them, so no name ever changes.
 
-macro_rules! variables {
-    ($($name:ident)+) => {$(
-        #[doc = concat!("`REGENT_", stringify!($name), "`")]
-        pub const $name: &str = concat!("REGENT_", stringify!($name));
-    )+};
-}
+#![allow(missing_docs, reason = "each constant is the name of its variable")]
 
-variables! {
-    ADMIN_PORT APP_DATABASE APP_OWNER APP_PASSWORD APP_READER APP_USER BACKUP CLIENT_RULES CLUSTER DATA_DIR DB_PORT ENGINE
-    EXCHANGE_DIR FIRST_ID GRACE_SECONDS INITDB_ARGS INIT_SCRIPTS MOVE_IN OLD_ARGUMENTS PROXIES_SYNC_SECONDS REPOINT ROOT_HOST
-    ROOT_PASSWORD RUN_DIR SECRET_DIR SERVER_COMMAND SERVER_SETTINGS SETTINGS SLICE_PORT STATE_DIR SUBDOMAIN SUPERVISOR_SOCKET
-    SUPERVISOR_USER TOKEN_NEEDS_TLS VERIFY_PERCENT
-}
+pub const ADMIN_PORT: &str = "REGENT_ADMIN_PORT";
+pub const APP_DATABASE: &str = "REGENT_APP_DATABASE";
+pub const APP_OWNER: &str = "REGENT_APP_OWNER";
+pub const APP_PASSWORD: &str = "REGENT_APP_PASSWORD";
+pub const APP_READER: &str = "REGENT_APP_READER";
+pub const APP_USER: &str = "REGENT_APP_USER";
+pub const BACKUP: &str = "REGENT_BACKUP";
+pub const CLIENT_RULES: &str = "REGENT_CLIENT_RULES";
+pub const CLUSTER: &str = "REGENT_CLUSTER";
+pub const DATA_DIR: &str = "REGENT_DATA_DIR";
+pub const DB_PORT: &str = "REGENT_DB_PORT";
+pub const ENGINE: &str = "REGENT_ENGINE";
+pub const EXCHANGE_DIR: &str = "REGENT_EXCHANGE_DIR";
+pub const FIRST_ID: &str = "REGENT_FIRST_ID";
+pub const GRACE_SECONDS: &str = "REGENT_GRACE_SECONDS";
+pub const INITDB_ARGS: &str = "REGENT_INITDB_ARGS";
+pub const INIT_SCRIPTS: &str = "REGENT_INIT_SCRIPTS";
+pub const MOVE_IN: &str = "REGENT_MOVE_IN";
+pub const OLD_ARGUMENTS: &str = "REGENT_OLD_ARGUMENTS";
+pub const PROXIES_SYNC_SECONDS: &str = "REGENT_PROXIES_SYNC_SECONDS";
+pub const REPOINT: &str = "REGENT_REPOINT";
+pub const ROOT_HOST: &str = "REGENT_ROOT_HOST";
+pub const ROOT_PASSWORD: &str = "REGENT_ROOT_PASSWORD";
+pub const RUN_DIR: &str = "REGENT_RUN_DIR";
+pub const SECRET_DIR: &str = "REGENT_SECRET_DIR";
+pub const SERVER_COMMAND: &str = "REGENT_SERVER_COMMAND";
+pub const SERVER_SETTINGS: &str = "REGENT_SERVER_SETTINGS";
+pub const SETTINGS: &str = "REGENT_SETTINGS";
+pub const SLICE_PORT: &str = "REGENT_SLICE_PORT";
+pub const STATE_DIR: &str = "REGENT_STATE_DIR";
+pub const SUBDOMAIN: &str = "REGENT_SUBDOMAIN";
+pub const SUPERVISOR_SOCKET: &str = "REGENT_SUPERVISOR_SOCKET";
+pub const SUPERVISOR_USER: &str = "REGENT_SUPERVISOR_USER";
+pub const TOKEN_NEEDS_TLS: &str = "REGENT_TOKEN_NEEDS_TLS";
+pub const VERIFY_PERCENT: &str = "REGENT_VERIFY_PERCENT";
