@@ -20,7 +20,7 @@ def logs_in(shop, secret):
 
 def wait_for_trusted_cas(shop, count):
     def trusted():
-        return [len(member["believes"]) for member in json.loads(shop.ctl("certs", "-o", "json"))]
+        return [len(member["believes"]) for member in shop.ctl_json("certs").values()]
 
     wait_for(f"{count} trusted CAs on each member", lambda: trusted() == [count] * 3, 300, pause=2)
 
