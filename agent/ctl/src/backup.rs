@@ -80,7 +80,7 @@ fn headline(status: &BackupStatus, now: Timestamp) -> String {
     let base = status.newest().and_then(|base| ago(base.at_ms)).map(|age| format!("newest base backup {age} ago"));
     let gaps = status.gaps;
     let gaps = (gaps > 0).then(|| format!("{gaps} {}", if gaps == 1 { "gap" } else { "gaps" }));
-    let kept = status.kept.then(|| "the pre-restore data are kept until `regentctl restore --done`".to_owned());
+    let kept = status.kept.then(|| "the replaced data are kept until `regentctl restore --done`".to_owned());
     let doing = Some(status.doing.clone()).filter(|doing| !doing.is_empty());
     let drill = match &status.drill {
         None => base.as_ref().map(|_| "no restore drill yet".to_owned()),

@@ -54,7 +54,7 @@ pub(crate) async fn run(client: &Client, wish: &Restore, output: Output) -> Resu
         }
     }
     let question = match to {
-        RestoreWish::Done => format!("Delete the pre-restore data on {}?", by.name),
+        RestoreWish::Done => format!("Delete the replaced data on {}?", by.name),
         RestoreWish::Undo => "Undo the restore? Writes made since then will be lost.".to_owned(),
         _ => format!("Restore {} to this target? Later writes are kept on {} until --done.", view.name, by.name),
     };
@@ -128,7 +128,7 @@ async fn done(client: &Client, view: &ClusterView, wish: &Restore, output: Outpu
     let Some(first) = keeps(client, view).await else {
         return Err(Failure::Refused("there are no pre-restore data".to_owned()));
     };
-    confirm(wish.yes, &format!("Delete the pre-restore data on {} and the other members?", first.name))?;
+    confirm(wish.yes, &format!("Delete the replaced data on {} and the other members?", first.name))?;
     for member in &view.members {
         let there = client.to(&[&member.api_address]);
         if there.get::<BackupStatus>("/backups").await.is_ok_and(|status| status.kept) {

@@ -185,7 +185,7 @@ pub struct PeerConfig {
 
 /// Certificates.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(untagged, deny_unknown_fields)]
+#[serde(untagged, deny_unknown_fields, expecting = "`tls` has an unknown or missing key: set `ca`, `cert` and `key`")]
 pub enum TlsFiles {
     /// Made by `regent certs`, or by the platform.
     Files {

@@ -147,7 +147,7 @@ pub(super) async fn end(config: &Config, wish: &TargetArgs) -> anyhow::Result<()
     for path in beside_with(data, GONE) {
         tokio::task::spawn_blocking(move || super::rollback::remove(&path)).await??;
     }
-    println!("Deleted the pre-restore data.");
+    println!("Deleted the replaced data. The live data are unchanged.");
     Ok(())
 }
 

@@ -39,7 +39,7 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Timestamp> {
         }
     }
     bail!(
-        "'{text}' is no time: write, for example, 2026-11-21T10:00:00Z or \"2026-11-21 11:00:00 Europe/Berlin\", always with the time zone"
+        "'{text}' is not a valid time: write, for example, 2026-11-21T10:00:00Z or \"2026-11-21 11:00:00 Europe/Berlin\", always with the time zone"
     )
 }
 
