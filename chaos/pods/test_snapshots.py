@@ -38,7 +38,7 @@ def check_rows(database, least, most, seconds=180):
     query = f"""SELECT CASE WHEN count(*) = max(n) AND max(n) BETWEEN {least} AND {most}
         THEN 'complete' ELSE concat(count(*), ' up to ', max(n)) END FROM written"""
     wait_for_answer("complete", lambda: database.sql(query, database.login("app")), seconds)
-    assert database.sql("SELECT count(*) FROM information_schema.routines").isdigit()
+    assert database.sql("SELECT count(*) FROM information_schema.routines", database.login("app")).isdigit()
 
 
 def kill_during_restore(pod, after):
