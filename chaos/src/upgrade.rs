@@ -149,7 +149,8 @@ impl Upgrade {
         let primary = self.cluster.view().await?.primary.context("a healthy cluster has a primary")?;
         let took = wired::closes(&self.cluster, primary).await?;
         println!("members are let in by TLS only   after {:.1} s", took.as_secs_f64());
-        self.back(primary, view.members.iter().any(|member| member.server_tls.is_some())).await
+        // The cluster view omits `server_tls`, but `hands_over` came with the same release.
+        self.back(primary, view.members.iter().any(|member| member.hands_over)).await
     }
 
     /// Replicas first, the primary last.
