@@ -4,7 +4,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Body, Bytes};
 use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use hyper::{Response, StatusCode};
-use regent_core::Reason;
+use regent_core::replies::ErrorReply;
 use serde_json::{Value, json};
 
 /// Largest body of a request, bytes.
@@ -32,8 +32,7 @@ pub(crate) fn json_reply(status: StatusCode, value: &impl serde::Serialize) -> R
 
 /// `{"error": "…", "code": "…"}`.
 pub(crate) fn error_reply(status: StatusCode, message: &str) -> Reply {
-    let reason = Reason::of(message).unwrap_or_else(|| Reason::of_http_status(status.as_u16()));
-    let mut reply = json_reply(status, &json!({ "error": message, "code": reason.code() }));
+    let mut reply = json_reply(status, &ErrorReply::new(status.as_u16(), message));
     if status == StatusCode::UNAUTHORIZED {
         reply.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     }

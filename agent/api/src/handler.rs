@@ -5,19 +5,18 @@ use std::time::Duration;
 
 use hyper::body::{Body, Bytes};
 use hyper::{Method, Request, StatusCode};
-use regent_core::EngineKind;
-use regent_core::Reason;
+use regent_core::replies::ErrorReply;
+use regent_core::{EngineKind, Reason};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::act;
 use crate::auth::{Guard, Peer};
 use crate::backend::{ActError, Action, Backend};
 use crate::body::{Reply, error_reply, json_object, json_reply, not_allowed, read, reply};
 use crate::health::Check;
 use crate::metrics::Metrics;
-use crate::patroni;
 use crate::query::{self, Query};
+use crate::{act, patroni};
 
 /// Paths that anybody may read.
 const READABLE: [&str; 8] = ["/patroni", "/cluster", "/history", "/config", "/metrics", "/backups", "/restore", "/site"];
@@ -244,7 +243,8 @@ fn act_error(error: &ActError) -> Reply {
     let status = match error {
         ActError::Conflict(_) => StatusCode::CONFLICT,
         ActError::NotReady(reason) => {
-            return json_reply(StatusCode::CONFLICT, &json!({ "error": reason, "code": Reason::NotReady.code(), "retry": true }));
+            let reply = ErrorReply { error: reason.clone(), code: Reason::NotReady.code().to_owned(), retry: true };
+            return json_reply(StatusCode::CONFLICT, &reply);
         }
         ActError::Invalid(_) => StatusCode::UNPROCESSABLE_ENTITY,
         ActError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,

@@ -40,6 +40,7 @@ pub mod position;
 pub mod preflight;
 pub mod quorum_loss;
 pub mod reason;
+pub mod replies;
 pub mod requests;
 pub mod restore;
 pub mod server_settings;

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use jiff::Timestamp;
 use regent_client::Method;
+use regent_core::replies::PasswordChanged;
 use serde_json::{Value, json};
 
 use crate::args::{AccountPassword, Output};
@@ -28,19 +29,20 @@ pub(crate) async fn change(client: &Client, wish: &AccountPassword, output: Outp
         written(&wish.file).map_err(|error| Failure::Usage(format!("cannot write {}: {error}", wish.file.display())))?;
     let body = json!({ "account": wish.account, "password": password, "keep_s": keep_s });
     let mut answer: Value = client.to(&[&primary.api_address]).change(Method::POST, "/passwords", &body).await?;
-    let until = answer["old_until"].as_i64().and_then(|until| Timestamp::from_second(until).ok());
+    let reply: PasswordChanged = serde_json::from_value(answer.clone()).unwrap_or_default();
+    let until = reply.old_until.and_then(|until| Timestamp::from_second(until).ok());
     answer["old_until"] = json!(until);
     answer["file"] = json!(wish.file);
     crate::print(output, &answer, || {
-        let user = answer["user"].as_str().unwrap_or(&wish.account);
+        let user = reply.user.as_deref().unwrap_or(&wish.account);
         let old = match until {
             Some(until) => format!("The old one is valid until {until}."),
-            None if answer["changed"] == false => {
+            None if reply.changed == Some(false) => {
                 "Nothing was changed: the account already has this password. For a new one, pass a new --file.".to_owned()
             }
             None => "The old password is no longer valid.".to_owned(),
         };
-        let settings = answer["settings_file"].as_str().map_or_else(String::new, |path| {
+        let settings = reply.settings_file.as_ref().map(|path| path.display()).map_or_else(String::new, |path| {
             format!(
                 "\nAlso write it into {path} on every member: a restore to another cluster starts with the password in that \
                  file."

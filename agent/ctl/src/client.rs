@@ -4,8 +4,10 @@
 //! taken: no connection, or a plain 503. After it was sent, silence means that its outcome is unknown.
 
 use regent_client::{Error, Method, Request, StatusCode};
+use regent_core::replies::ErrorReply;
 use regent_core::view::ClusterView;
 use rustls::pki_types::ServerName;
+use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -177,12 +179,12 @@ fn answer(status: StatusCode, value: Value) -> Result<Value, Failure> {
     match status.as_u16() {
         200..=299 => Ok(value),
         401 | 403 => Err(Failure::Denied(why())),
-        409 if value["retry"] == true => Err(Failure::NotReady(why())),
+        409 if ErrorReply::deserialize(&value).is_ok_and(|reply| reply.retry) => Err(Failure::NotReady(why())),
         504 => Err(Failure::Unknown(why())),
         _ => Err(Failure::Refused(why())),
     }
 }
 
 fn message(value: &Value, status: StatusCode) -> String {
-    value["error"].as_str().map_or_else(|| format!("HTTP {status}"), str::to_owned)
+    ErrorReply::deserialize(value).map_or_else(|_| format!("HTTP {status}"), |reply| reply.error)
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use regent_client::{Connection, Method, Reply, Request, StatusCode};
 use regent_core::backup::{BackupStatus, RestoreStatus};
+use regent_core::replies::ErrorReply;
 use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -154,9 +155,10 @@ async fn by_any(
 }
 
 fn refused(host: IpAddr, status: StatusCode, body: &[u8]) -> AgentError {
-    let reply = serde_json::from_slice::<Value>(body).unwrap_or_default();
-    let text = reply["error"].as_str().map_or_else(|| String::from_utf8_lossy(body), Into::into).chars().take(300).collect();
-    if status == StatusCode::CONFLICT && reply["retry"] == true {
+    let reply: ErrorReply =
+        serde_json::from_slice(body).unwrap_or_else(|_| ErrorReply::new(status.as_u16(), &String::from_utf8_lossy(body)));
+    let text = reply.error.chars().take(300).collect();
+    if status == StatusCode::CONFLICT && reply.retry {
         return AgentError::NotReady(text);
     }
     AgentError::Refused { address: host.to_string(), status, text }

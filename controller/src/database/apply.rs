@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use kube::{Client, ResourceExt};
 use regent_core::backup::{RestoreWish, UpgradeStep};
+use regent_core::replies::PasswordChanged;
 use regent_core::requests;
 use serde_json::{Value, json};
 
@@ -244,9 +245,9 @@ impl StepContext<'_> {
         // By its first name: another one may not be there after a restore.
         let user = account.user();
         let wish = json!({ "account": user, "password": told.next, "keep_s": keep_s });
-        let answer = self.reach.ask(pod, "/passwords", &wish).await?;
+        let answer: PasswordChanged = serde_json::from_value(self.reach.ask(pod, "/passwords", &wish).await?).unwrap_or_default();
         let is_shared = is_shared(account);
-        let told = told.changed(answer["user"].as_str().unwrap_or(user), answer["old_until"].as_i64(), is_shared);
+        let told = told.changed(answer.user.as_deref().unwrap_or(user), answer.old_until, is_shared);
         if is_shared {
             // Only if it is there: its maker would take half a Secret for a whole one.
             let name = self.cluster.shared();

@@ -21,6 +21,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use regent_certs::SignedBy;
 use regent_client::{Connection, Method, Reply, Request};
 use regent_core::line::Line;
+use regent_core::replies::ErrorReply;
 use regent_core::requests::{HandOver, TakeBack};
 use regent_core::standby::{self, OtherSite, serving};
 use regent_core::state::HandedOver;
@@ -346,7 +347,7 @@ impl Site {
         ensure!(
             reply.status.is_success(),
             "{}",
-            reply.json::<Value>().unwrap_or_default()["error"].as_str().unwrap_or("refused")
+            reply.json::<ErrorReply>().map_or_else(|_| "refused".to_owned(), |reply| reply.error)
         );
         Ok(reply)
     }

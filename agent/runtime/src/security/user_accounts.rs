@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use regent_api::{ActError, NewPassword};
+use regent_core::replies::PasswordChanged;
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{Fault, Secret};
 use regent_node::clock;
@@ -96,8 +97,9 @@ pub(crate) async fn renew(shared: &Shared, wish: &NewPassword) -> Result<Value, 
             tracing::info!(account = wish.account, user = login.user, "Changed the password of an account");
             let mut first = shared.people.first.get().into_iter().flatten();
             let account = login.user.strip_suffix("_2").unwrap_or(&login.user);
-            let file = first.find(|(user, _)| user == account).map(|(_, file)| file);
-            Ok(json!({ "user": login.user, "old_until": login.old_until, "changed": login.is_new, "settings_file": file }))
+            let settings_file = first.find(|(user, _)| user == account).map(|(_, file)| file.into());
+            let old_until = login.old_until.and_then(|until| until.try_into().ok());
+            Ok(json!(PasswordChanged { user: Some(login.user), old_until, changed: Some(login.is_new), settings_file }))
         }
         Err(error) if error.fault == Fault::Missing => Err(ActError::Invalid(error.detail)),
         Err(error) if error.fault.is_refusal() => Err(ActError::Conflict(error.detail)),
