@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use regent_client::Method;
 use regent_core::backup::{BackupStatus, RestoreStatus, RestoreWish, maker};
-use regent_core::requests;
 use regent_core::view::{ClusterView, MemberView};
+use regent_core::{Reason, requests};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -120,13 +120,15 @@ async fn who_has<'v>(client: &Client, view: &'v ClusterView, to: Option<&Restore
     }
     let keeper = view.kept_by.and_then(|id| view.members.iter().find(|member| member.id == id));
     let found = if to.is_some() { keeper } else { ended };
-    found.ok_or_else(|| Failure::Refused("there are no pre-restore data, and no restore is in progress".to_owned()))
+    found.ok_or_else(|| {
+        Failure::Refused(Reason::NoRollbackData.tag("there are no pre-restore data, and no restore is in progress"))
+    })
 }
 
 /// Each member removes what it keeps.
 async fn done(client: &Client, view: &ClusterView, wish: &Restore, output: Output) -> Result<(), Failure> {
     let Some(first) = keeps(client, view).await else {
-        return Err(Failure::Refused("there are no pre-restore data".to_owned()));
+        return Err(Failure::Refused(Reason::NoRollbackData.tag("there are no pre-restore data")));
     };
     confirm(wish.yes, &format!("Delete the replaced data on {} and the other members?", first.name))?;
     for member in &view.members {

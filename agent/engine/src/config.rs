@@ -122,7 +122,7 @@ impl Config {
             ));
         }
         if self.admin_port == 0 || self.port == 0 || self.admin_port == self.port {
-            return refuse("port and admin port must be given and differ".to_owned());
+            return refuse("set database.port and database.admin_port to two different ports".to_owned());
         }
         Ok(())
     }

@@ -71,7 +71,7 @@ async fn until(shared: &Shared, serves: bool) {
 
 async fn turns(shared: &Shared) {
     let Some(mover) = shared.moving_in.mover.get() else { return };
-    mover.lock().await.forget_comparisons();
+    mover.lock().await.reset_after_promotion();
     loop {
         let turned = mover.lock().await.turn(shared).await;
         let pause = turned.unwrap_or_else(|error| {

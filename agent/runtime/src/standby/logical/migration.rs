@@ -77,8 +77,8 @@ impl Migration {
         }
     }
 
-    /// Another primary may replace the copies.
-    pub(super) fn forget_comparisons(&mut self) {
+    /// Another primary may have replaced the copies, so earlier comparisons and backoffs no longer apply.
+    pub(super) fn reset_after_promotion(&mut self) {
         self.compared.clear();
         (self.rest, self.resumes) = Default::default();
     }
