@@ -11,10 +11,11 @@ A `text` block directly after it is the expected output. Its lines must appear i
 import os
 import re
 import subprocess
-import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
+
+from commands import Failed, Timeout, wait_for_success
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 DEADLINE_SECONDS = 240
@@ -53,15 +54,19 @@ def matches(expected: str, output: str) -> bool:
 
 def run(host: str, script: str, expected: str = "", *, poll: bool = False) -> str:
     print(f"{host}# {script.splitlines()[0]}")
-    deadline = time.monotonic() + (DEADLINE_SECONDS if poll else 0)
-    while True:
+
+    def attempt() -> str:
         result = execute(host, script)
-        if result.returncode == 0 and matches(expected, result.stdout):
-            print(result.stdout)
-            return result.stdout.strip()
-        if time.monotonic() >= deadline:
-            raise AssertionError(f"{host}: exit {result.returncode}\n{script}\nexpected:\n{expected}\ngot:\n{result.stdout}")
-        time.sleep(1)
+        if result.returncode != 0 or not matches(expected, result.stdout):
+            raise Failed(f"{host}: exit {result.returncode}\n{script}\nexpected:\n{expected}\ngot:\n{result.stdout}")
+        print(result.stdout)
+        return result.stdout.strip()
+
+    try:
+        return wait_for_success("the documented output", attempt, DEADLINE_SECONDS if poll else 0)
+    except Timeout as wrong:
+        # A timeout would be rerun, and a wrong page must not be.
+        raise AssertionError(str(wrong)) from None
 
 
 @dataclass

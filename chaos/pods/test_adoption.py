@@ -41,7 +41,8 @@ def leave_a_replica_volume(old):
 def adopt(old):
     old.change_template(labels=INJECT, annotations=ADOPT | BACKUPS)
     old.wait_for_orders(3)
-    wait_for("a hint at the missing Secret", lambda: "Secret" in error_of(lambda: old.ctl("backup", "status")), 60, pause=1)
+    hint = "check that the Secret exists"
+    wait_for("a hint at the missing Secret", lambda: hint in error_of(lambda: old.ctl("backup", "status")), 60, pause=1)
     PROD.add_s3_keys()
     old.scale(3)
     old.wait_for_members(3)
