@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use regent_core::Reason;
 use regent_dataops::migrate::{adopt, online};
-use regent_dataops::{archiver, backup, restore, upgrade};
+use regent_dataops::{archiver, backup, journal, restore, upgrade};
 use regent_node::config::ignored_files;
 use regent_node::logs::LogFormat;
 use regent_node::pod::{existing_data, install, old_binaries, ownership};
@@ -52,6 +52,11 @@ enum Command {
     },
     /// Take a base backup of this member's database now.
     Backup(backup::Args),
+    /// Print the event journal that is archived in the backup repository, as JSON lines.
+    #[command(after_help = "Examples:
+  regent journal --config regent.yaml > journal.jsonl
+  regentctl report --archive journal.jsonl")]
+    Journal(journal::Args),
     /// Bootstrap a cluster from a backup, restored to a point in time (PITR).
     Restore(restore::Args),
     /// Verify or restore a volume snapshot in a pod. Regent's controllers generate this command.
@@ -178,7 +183,7 @@ impl Command {
             Self::Agent(_) | Self::Run(_) | Self::Restart => Reason::AgentFailed,
             Self::Supervise(_) => Reason::SupervisorFailed,
             Self::Check { .. } => Reason::ConfigInvalid,
-            Self::Archive(_) | Self::Backup(_) => Reason::BackupFailed,
+            Self::Archive(_) | Self::Backup(_) | Self::Journal(_) => Reason::BackupFailed,
             Self::Restore(_) | Self::Volume(_) => Reason::RestoreFailed,
             Self::Adopt(_) | Self::MoveIn(_) => Reason::MigrationFailed,
             Self::Upgrade(_) => Reason::UpgradeFailed,
@@ -221,6 +226,7 @@ fn main() -> ExitCode {
         Command::Certs(args) => certs(&args),
         Command::Check { config } => check(&config),
         Command::Backup(args) => backup::run(&args),
+        Command::Journal(args) => journal::run(&args),
         Command::Restore(args) => regent_dataops::run_restore(&args),
         Command::Volume(args) => restore::snapshot::run(&args),
         Command::Adopt(args) => adopt::run(&args),
@@ -349,6 +355,7 @@ fn certs(args: &CertsArgs) -> anyhow::Result<()> {
 fn check(path: &std::path::Path) -> anyhow::Result<()> {
     let config = config::Config::load(path)?;
     setup::check(&config)?;
+    setup::check_optional_files(&config)?;
     for (name, value) in config.database.iter().flat_map(|database| &database.server_settings) {
         regent_core::server_settings::check_run(config.engine, name, value)?;
     }

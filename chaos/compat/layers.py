@@ -10,8 +10,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 # From the bottom. A crate may use those of earlier lines only.
 CRATES = [
-    "core sys logformat connlimit login client",
-    "supervisor certs doors",
+    "core sys logformat connlimit login client access console",
+    "supervisor certs doors journal",
     "engine consensus api router kube ctl controller",
     "archive",
     "node",
@@ -19,12 +19,12 @@ CRATES = [
     "regent",
 ]
 # These run away from the database, and use nothing else.
-CLIENTS = dict.fromkeys(("ctl", "controller"), ("client", "certs", "core", "sys"))
+CLIENTS = dict.fromkeys(("ctl", "controller"), ("access", "client", "certs", "console", "core", "journal", "sys"))
 # The modules of `dataops`, by the same rule.
 FEATURES = [
     "command free_space progress server_version postgres_binaries",
     "scratch",
-    "backup migrate",
+    "backup journal migrate",
     "restore",
     "upgrade",
     "archiver",

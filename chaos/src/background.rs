@@ -191,6 +191,7 @@ fn hints(cluster: &Cluster, view: &ClusterView) -> Result<String> {
         String::new(),
         format!("  see it        {ctl} list"),
         format!("                curl -s http://{}/cluster", first.api_address()),
+        format!("  web console   {ctl} --token-file {} console", cluster.token_file().display()),
         format!("  switch over   {ctl} --token-file {} switchover", cluster.token_file().display()),
         format!("  write to it   {client}"),
         format!("  break it      kill -9 {primary}"),

@@ -1,4 +1,4 @@
-//! Authorizes changes, by a client certificate that the TLS handshake verified or by the bearer token from a file.
+//! Authenticates callers, by a client certificate that the TLS handshake verified or by a bearer token, and checks their role.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -6,16 +6,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use hyper::header::AUTHORIZATION;
 use hyper::{HeaderMap, StatusCode};
+use regent_access::{Identity, NamedToken, Role};
 use subtle::ConstantTimeEq;
 
 /// Shorter tokens can be guessed.
 const TOKEN_MIN: usize = 16;
 
 /// What is known of the other side of a connection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Peer {
-    /// It showed a certificate that was verified and gives the right to change the cluster.
-    pub(crate) certificate: bool,
+    pub(crate) address: Option<IpAddr>,
+    /// The name of its certificate, if that was verified and gives the right to change the cluster.
+    pub(crate) certificate: Option<String>,
     /// Others may read along: plain HTTP from another machine.
     pub(crate) exposed: bool,
 }
@@ -24,6 +26,7 @@ pub(crate) struct Peer {
 #[derive(Debug, Default)]
 pub(crate) struct Guard {
     token_file: Option<PathBuf>,
+    named_tokens_file: Option<PathBuf>,
     token_needs_tls: bool,
     /// An exposed token was logged already.
     warned: AtomicBool,
@@ -37,7 +40,7 @@ pub(crate) type Denied = (StatusCode, String);
 impl Peer {
     /// Of a connection without TLS.
     pub(crate) fn plain(address: IpAddr) -> Self {
-        Self { certificate: false, exposed: !address.to_canonical().is_loopback() }
+        Self { address: Some(address), certificate: None, exposed: !address.to_canonical().is_loopback() }
     }
 }
 
@@ -47,41 +50,69 @@ impl Guard {
     /// A token in `token_file` gives the right; without one only a certificate does. With `token_needs_tls` a token that
     /// others may have read is refused, else it is logged once.
     pub(crate) fn new(token_file: Option<PathBuf>, token_needs_tls: bool) -> Self {
-        Self { token_file, token_needs_tls, warned: AtomicBool::new(false) }
+        Self { token_file, token_needs_tls, ..Self::default() }
     }
 
-    /// Refuses who may not change anything. The file is read each time, so that a rotated token counts at once.
-    pub(crate) async fn check(&self, peer: Peer, headers: &HeaderMap) -> Result<(), Denied> {
-        if peer.certificate {
-            return Ok(());
+    pub(crate) fn with_named_tokens(self, named_tokens_file: Option<PathBuf>) -> Self {
+        Self { named_tokens_file, ..self }
+    }
+
+    /// Finds out who the caller is. The files are read each time, so that a rotated or revoked token counts at once.
+    pub(crate) async fn check(&self, peer: Peer, headers: &HeaderMap) -> Result<Identity, Denied> {
+        if let Some(name) = peer.certificate {
+            return Ok(Identity { name, role: Role::Admin });
         }
-        let Some(file) = &self.token_file else {
-            let why = "changes need a client certificate: pass --cert and --key, or set token_file at the agent";
+        if self.token_file.is_none() && self.named_tokens_file.is_none() {
+            let why = "this request needs a client certificate: pass --cert and --key, or set token_file at the agent";
             return Err((StatusCode::FORBIDDEN, why.to_owned()));
-        };
+        }
         let given = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).and_then(|value| {
             let (scheme, token) = value.split_once(' ')?;
             scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
         });
         let Some(given) = given else {
-            let why = "changes need a client certificate or a bearer token: pass --token-file or --cert and --key";
+            let why = "this request needs a client certificate or a bearer token: pass --token-file or --cert and --key";
             return Err((StatusCode::UNAUTHORIZED, why.to_owned()));
         };
         if peer.exposed && self.token_needs_tls {
             let why = "the token came over plain HTTP, where others may read it: use https, and replace the agents' token";
             return Err((StatusCode::FORBIDDEN, why.to_owned()));
         }
-        let tokens = read(file).await.map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))?;
-        // All are compared, so that the time does not tell which one it is.
-        let fits = tokens.iter().fold(0, |fits, token| fits | token.as_bytes().ct_eq(given.as_bytes()).unwrap_u8());
-        if fits == 0 {
-            let why = "the bearer token is wrong: compare it with the agent's token_file";
+        let Some(identity) = self.identify(given).await.map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))? else {
+            let why = "the bearer token is wrong: compare it with the agent's token_file or named_tokens_file";
             return Err((StatusCode::UNAUTHORIZED, why.to_owned()));
-        }
+        };
         if peer.exposed && !self.warned.swap(true, Ordering::Relaxed) {
             tracing::warn!("a token came over plain HTTP, where others may read it: use https, or set token_needs_tls");
         }
-        Ok(())
+        Ok(identity)
+    }
+
+    /// The shared token comes first, so that a damaged file of named tokens does not lock it out.
+    async fn identify(&self, given: &str) -> Result<Option<Identity>, String> {
+        if let Some(file) = &self.token_file {
+            // All are compared, so that the time does not tell which one it is.
+            let fits =
+                read(file).await?.iter().fold(0, |fits, token| fits | token.as_bytes().ct_eq(given.as_bytes()).unwrap_u8());
+            if fits != 0 {
+                return Ok(Some(Identity { name: "shared token".to_owned(), role: Role::Admin }));
+            }
+        }
+        let Some(file) = &self.named_tokens_file else { return Ok(None) };
+        let text = tokio::fs::read_to_string(file).await.map_err(|error| error.to_string());
+        let tokens = text
+            .and_then(|text| NamedToken::parse_all(&text))
+            .map_err(|why| format!("cannot read the agent's named_tokens_file: {why}"))?;
+        Ok(tokens.into_iter().find(|token| token.matches(given)).map(|token| token.identity))
+    }
+}
+
+/// The least role for a change. Whatever can discard data, or is not listed, needs `admin`.
+pub(crate) fn role_for_change(path: &str, take_over: bool) -> Role {
+    match path {
+        "/switchover" if !take_over => Role::Operate,
+        "/pause" | "/resume" | "/backups" | "/verify" | "/notifications/test" => Role::Operate,
+        _ => Role::Admin,
     }
 }
 
@@ -142,7 +173,7 @@ mod tests {
     #[tokio::test]
     async fn a_certificate_needs_no_token() {
         let guard = Guard::new(None, true);
-        assert!(guard.check(Peer { certificate: true, exposed: false }, &HeaderMap::new()).await.is_ok());
+        assert!(guard.check(Peer { certificate: Some("client".to_owned()), ..Peer::default() }, &HeaderMap::new()).await.is_ok());
         let (status, why) = guard.check(Peer::default(), &HeaderMap::new()).await.expect_err("nothing was shown");
         assert_eq!(status, StatusCode::FORBIDDEN, "{why}");
     }

@@ -13,4 +13,9 @@ pub trait Certificates: Debug + Send + Sync {
 
     /// Whether the holder of this certificate, which was verified, may change the cluster. The leaf comes first.
     fn may_change(&self, verified: &[CertificateDer<'_>]) -> bool;
+
+    /// The holder's name for the audit log.
+    fn holder(&self, _verified: &[CertificateDer<'_>]) -> String {
+        "client certificate".to_owned()
+    }
 }

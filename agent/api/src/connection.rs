@@ -8,10 +8,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, Request};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::Watcher;
 use regent_connlimit::Slot;
@@ -84,6 +84,7 @@ impl Connection {
         match begun {
             Some((Transport::Plain(stream), peer)) => converse(stream, handler, (peer, None), place, &options, watcher).await,
             Some((Transport::Tls(stream), peer)) => {
+                // Present only after the configured verifier has accepted them.
                 let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
                 let shown = chain.zip(options.tls.clone()).map(|(chain, tls)| Arc::new(ClientCertificate { chain, tls }));
                 converse(stream, handler, (peer, shown), place, &options, watcher).await;
@@ -104,11 +105,7 @@ async fn begin(stream: TcpStream, plain: Peer, options: &ApiOptions) -> Option<(
         return Some((Transport::Plain(stream), plain));
     };
     match timeout(options.handshake_timeout, TlsAcceptor::from(tls.config()).accept(stream).into_fallible()).await {
-        Ok(Ok(stream)) => {
-            // Present only after the configured verifier has accepted them.
-            let certificate = stream.get_ref().1.peer_certificates().is_some_and(|chain| tls.may_change(chain));
-            Some((Transport::Tls(Box::new(stream)), Peer { certificate, exposed: false }))
-        }
+        Ok(Ok(stream)) => Some((Transport::Tls(Box::new(stream)), Peer { exposed: false, ..plain })),
         Ok(Err((error, stream))) => {
             tracing::debug!(%error, "TLS handshake failed");
             let _ = timeout(LINGER, linger(stream)).await;
@@ -140,10 +137,8 @@ async fn converse<S>(
     let place = Arc::new(place);
     let own = Arc::clone(&place);
     let service = service_fn(move |request: Request<Incoming>| {
-        let peer = match &shown {
-            Some(shown) if request.method() != Method::GET => Peer { certificate: shown.tls.may_change(&shown.chain), ..peer },
-            _ => peer,
-        };
+        let valid = shown.as_ref().filter(|shown| shown.tls.may_change(&shown.chain));
+        let peer = Peer { certificate: valid.map(|shown| shown.tls.holder(&shown.chain)), ..peer.clone() };
         let (handler, place) = (Arc::clone(&handler), Arc::clone(&own));
         async move {
             place.stay();

@@ -1,5 +1,7 @@
 //! Routes, authorizes and answers one request.
 
+mod private;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +14,8 @@ use tokio::time::timeout;
 
 use crate::auth::{Guard, Peer};
 use crate::backend::{ActError, Action, Backend};
-use crate::body::{Reply, error_reply, json_object, json_reply, not_allowed, read, reply};
+use crate::body::{Reply, error_reply, json_object, json_reply, not_allowed, reply};
+use crate::diagnostics::{Diagnostics, Topic};
 use crate::health::Check;
 use crate::metrics::Metrics;
 use crate::query::{self, Query};
@@ -31,6 +34,7 @@ const MEMBER: &str = "/members/";
 pub(crate) struct Handler {
     /// The agent.
     pub(crate) backend: Arc<dyn Backend>,
+    pub(crate) diagnostics: Option<Arc<dyn Diagnostics>>,
     /// Figures and their registry.
     pub(crate) metrics: Arc<Metrics>,
     /// The rule for changes.
@@ -84,36 +88,31 @@ impl Handler {
         if reads && READABLE.contains(&path) {
             return self.read(path).await;
         }
-        let (methods, changes): (_, &[Method]) = match path {
+        let (methods, private): (_, &[Method]) = match path {
             "/config" => ("GET, HEAD, PATCH, PUT", &[Method::PATCH, Method::PUT]),
             "/log-level" => ("PUT", &[Method::PUT]),
             "/backups" | "/restore" => ("GET, HEAD, POST", &[Method::POST]),
-            "/switchover" | "/failover" | "/hand-over" | "/take-back" | "/pause" | "/resume" | "/reinitialize" | "/recover"
-            | "/verify" | "/passwords" | "/cut" => ("POST", &[Method::POST]),
+            "/switchover"
+            | "/failover"
+            | "/hand-over"
+            | "/take-back"
+            | "/pause"
+            | "/resume"
+            | "/reinitialize"
+            | "/recover"
+            | "/verify"
+            | "/passwords"
+            | "/cut"
+            | "/notifications/test" => ("POST", &[Method::POST]),
+            path if path == "/whoami" || Topic::of(path, &query).is_some() => ("GET", &[Method::GET]),
             path if path.starts_with(MEMBER) => ("DELETE", &[Method::DELETE]),
             path if READABLE.contains(&path) => ("GET, HEAD", &[]),
             _ => return error_reply(StatusCode::NOT_FOUND, "no such path: see /cluster, /patroni, /history, /config, /metrics"),
         };
-        if !changes.contains(&head.method) {
+        if !private.contains(&head.method) {
             return not_allowed(methods);
         }
-        if let Err((status, why)) = self.guard.check(peer, &head.headers).await {
-            return error_reply(status, &why);
-        }
-        if path == "/passwords" && peer.exposed {
-            return error_reply(StatusCode::FORBIDDEN, "passwords are accepted only over TLS: use https://");
-        }
-        if let Some(name) = path.strip_prefix(MEMBER) {
-            let (force, dry_run) = (query::flag(&query, "force"), query::flag(&query, "dry_run"));
-            return match act::removal(name, self.backend.as_ref(), force, dry_run) {
-                Ok(action) => self.run(action).await,
-                Err(error) => act_error(&error),
-            };
-        }
-        match read(body).await {
-            Ok(body) => self.change(&head.method, path, &body, &query).await,
-            Err(reply) => *reply,
-        }
+        self.private(&head, path, &query, body, peer).await
     }
 
     fn check(&self, check: Check, query: &Query, with_body: bool) -> Reply {
@@ -168,6 +167,12 @@ impl Handler {
     /// A change by somebody who may.
     async fn change(&self, method: &Method, path: &str, body: &[u8], query: &Query) -> Reply {
         let dry_run = query::flag(query, "dry_run");
+        if let Some(name) = path.strip_prefix(MEMBER) {
+            return match act::removal(name, self.backend.as_ref(), query::flag(query, "force"), dry_run) {
+                Ok(action) => self.run(action).await,
+                Err(error) => act_error(&error),
+            };
+        }
         if dry_run
             && matches!(
                 path,
@@ -232,11 +237,12 @@ impl Handler {
     }
 
     async fn run(&self, action: Action) -> Reply {
-        match self.backend.act(action).await {
-            Ok(value) => json_reply(StatusCode::OK, &value),
-            Err(error) => act_error(&error),
-        }
+        result_reply(self.backend.act(action).await)
     }
+}
+
+fn result_reply(result: Result<Value, ActError>) -> Reply {
+    result.map_or_else(|error| act_error(&error), |value| json_reply(StatusCode::OK, &value))
 }
 
 fn act_error(error: &ActError) -> Reply {

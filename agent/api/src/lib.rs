@@ -7,15 +7,17 @@
 //!   Prometheus     ── GET /metrics                          ──► text
 //! ```
 //!
-//! Reading needs no proof of identity, changing does; TLS and plain HTTP share the port. The health paths are answered from
+//! Changes and [`Diagnostics`] need credentials. TLS and plain HTTP share the port. The health paths are answered from
 //! memory: no query, no lock held across an await, so that a load balancer learns of a change at its next check.
 
 mod act;
+mod audit;
 mod auth;
 mod backend;
 mod body;
 mod certificates;
 mod connection;
+mod diagnostics;
 mod handler;
 mod health;
 mod lag;
@@ -26,5 +28,6 @@ mod server;
 
 pub use backend::{ActError, Action, Backend, Cut, Hidden, NewPassword, ServerFacts};
 pub use certificates::Certificates;
+pub use diagnostics::{Auditing, Diagnostics, Topic};
 pub use metrics::Metrics;
 pub use server::{Api, ApiError, ApiOptions};

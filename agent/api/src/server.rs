@@ -20,6 +20,7 @@ use crate::auth::Guard;
 use crate::backend::Backend;
 use crate::certificates::Certificates;
 use crate::connection::Connection;
+use crate::diagnostics::Auditing;
 use crate::handler::Handler;
 use crate::metrics::{Metrics, PortMetrics};
 
@@ -107,12 +108,26 @@ impl Api {
     /// # Errors
     /// When the port cannot be opened.
     pub fn start(options: ApiOptions, backend: Arc<dyn Backend>, metrics: Arc<Metrics>) -> Result<Self, ApiError> {
+        Self::start_audited(options, backend, metrics, Auditing::default())
+    }
+
+    /// The same with named tokens and a journal.
+    ///
+    /// # Errors
+    /// When the port cannot be opened.
+    pub fn start_audited(
+        options: ApiOptions,
+        backend: Arc<dyn Backend>,
+        metrics: Arc<Metrics>,
+        auditing: Auditing,
+    ) -> Result<Self, ApiError> {
+        let Auditing { named_tokens_file, diagnostics } = auditing;
         let failed = |source| ApiError::Listen { address: options.listen, source };
         let listener = listen(options.listen).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        let guard = Guard::new(options.token_file.clone(), options.token_needs_tls);
+        let guard = Guard::new(options.token_file.clone(), options.token_needs_tls).with_named_tokens(named_tokens_file);
         let port = metrics.port.clone();
-        let handler = Arc::new(Handler { backend, metrics, guard, request_timeout: options.request_timeout });
+        let handler = Arc::new(Handler { backend, diagnostics, metrics, guard, request_timeout: options.request_timeout });
         let (stop, stopped) = watch::channel(false);
         tracing::info!(%address, tls = options.tls.is_some(), "API listens");
         let task = tokio::spawn(accept(listener, options, handler, port, stopped));

@@ -7,6 +7,7 @@
 //!                               /index/<epoch>/<from>-<to>  the headers of many pieces, so that nobody reads them one by one
 //!                               /base/<time>-<random>/manifest.json, part/<number>, verified.json
 //!                               /drills/<time>.json         the outcome of a restore drill
+//!  <url>/<cluster>/journal/<last>-<first>-<member>          entries of a member's journal, as JSON lines
 //! ```
 //!
 //! No object name is written twice: it contains the backup history ID and the epoch, and the lease gives each epoch one writer.
@@ -16,6 +17,7 @@ mod binlog;
 pub mod catalogue;
 mod error;
 mod files;
+mod journal;
 pub mod layout;
 mod lineage;
 pub mod lives;
@@ -37,6 +39,7 @@ mod write_times;
 pub use agent_client::Agent;
 pub use catalogue::{Catalogue, Plan, Refusal, Span, Wish};
 pub use error::Error;
+pub use journal::JournalArchive;
 pub use layout::{BaseId, Began, Extent, Founding, Manifest, Piece, Reign, Verified, founding_id};
 pub use lineage::has;
 pub use lives::{Answer, Whose};
@@ -45,4 +48,4 @@ pub use retention::Keep;
 pub use schedule::Schedule;
 pub use seal::Key;
 pub use ship::{Serving, Shipped, Shipper};
-pub use store::{Store, StoreSettings};
+pub use store::{Store, StoreSettings, system_trust};

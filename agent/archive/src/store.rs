@@ -31,6 +31,7 @@ use crate::error::Error;
 use crate::seal::Key;
 use counted::{Counted, Kind};
 
+pub use http::system_trust;
 pub(crate) use http::trust;
 pub(crate) use options::read_secret;
 

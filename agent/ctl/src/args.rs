@@ -199,6 +199,31 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: PasswordsCommand,
     },
+    /// Serve the web console on this machine, and print a link to it.
+    #[command(after_help = "Examples:
+  regentctl console
+  regentctl console --port 8080   # then, from your desktop: ssh -L 8080:127.0.0.1:8080 db1")]
+    Console(crate::console::ConsoleArgs),
+    /// Show who changed what, and the cluster's own events, oldest first.
+    #[command(after_help = "Examples:
+  regentctl audit --from 24h
+  regentctl audit --month 2026-11 --csv > audit.csv")]
+    Audit(crate::audit::Selection),
+    /// Report availability, outages, restore times and backup compliance.
+    #[command(after_help = "Examples:
+  regentctl report
+  regentctl report --month 2026-11 --restore-target 30m --csv > sla.csv")]
+    Report(crate::audit::ReportArgs),
+    /// Test the notification targets, or show their status.
+    Notifications {
+        #[command(subcommand)]
+        command: crate::notifications::NotificationsCommand,
+    },
+    /// Create, list or revoke named API tokens in a local file.
+    Token {
+        #[command(subcommand)]
+        command: crate::token::TokenCommand,
+    },
     /// Print a shell completion script.
     Completion {
         /// Generate the script for this shell.
@@ -442,7 +467,7 @@ pub(crate) enum Output {
     Json,
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let text = if text.bytes().all(|byte| byte.is_ascii_digit()) { format!("{text}s") } else { text.to_owned() };
     let wrong = || format!("'{text}' is not a positive duration: write 500ms or 5s");
     regent_sys::duration::parse(&text).filter(|duration| !duration.is_zero()).ok_or_else(wrong)

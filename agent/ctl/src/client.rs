@@ -16,8 +16,11 @@ use crate::connection::{Address, Connection};
 use crate::failure::Failure;
 
 /// Asks members.
+#[derive(Clone)]
 pub(crate) struct Client {
     connection: Connection,
+    /// Whether reads carry the token too.
+    authenticates_reads: bool,
 }
 
 /// A member gave no answer.
@@ -35,12 +38,12 @@ enum RequestFailure {
 impl Client {
     /// A client for these members.
     pub(crate) fn new(connection: Connection) -> Self {
-        Self { connection }
+        Self { connection, authenticates_reads: false }
     }
 
     /// A client for other members, by their API addresses.
     pub(crate) fn to(&self, members: &[&str]) -> Self {
-        Self { connection: self.connection.to(members) }
+        Self { connection: self.connection.to(members), ..*self }
     }
 
     /// The Secrets of a `Database` would not learn of a password that is changed behind its back.
@@ -59,7 +62,35 @@ impl Client {
     pub(crate) fn patient(&self, least: std::time::Duration) -> Self {
         let mut connection = self.connection.clone();
         connection.timeout = connection.timeout.max(least);
-        Self { connection }
+        Self { connection, ..*self }
+    }
+
+    /// A client for reads that need credentials.
+    pub(crate) fn authenticated(&self) -> Self {
+        Self { authenticates_reads: true, ..self.clone() }
+    }
+
+    /// A client that acts for the holder of `token`, without this process's own credentials.
+    pub(crate) fn with_token(&self, token: &str) -> Self {
+        Self { connection: self.connection.with_token(token), authenticates_reads: true }
+    }
+
+    /// Sends one request to one member, and returns its reply with any status.
+    pub(crate) async fn forward(
+        &self,
+        member: &str,
+        method: &Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<(StatusCode, Value), Failure> {
+        let there = self.to(&[member]);
+        let address =
+            there.connection.addresses.first().ok_or_else(|| Failure::Usage(format!("'{member}' is not an API address")))?;
+        there.ask_by_any_token(address, method, path, body).await.map_err(|failure| match failure {
+            RequestFailure::Sent(why) if body.is_some() => Failure::Unknown(format!("{member}: {why}: the outcome is unknown")),
+            RequestFailure::Sent(why) | RequestFailure::NotSent(why) => Failure::Unreachable(format!("{member}: {why}")),
+            RequestFailure::Refused(why) => Failure::Denied(why),
+        })
     }
 
     /// `GET /cluster`.
@@ -110,11 +141,14 @@ impl Client {
         path: &str,
         body: Option<&Value>,
     ) -> Result<(StatusCode, Value), RequestFailure> {
+        let needs_token = body.is_some() || self.authenticates_reads;
         let known = match &self.connection.tunnels {
-            Some(tunnels) if body.is_some() => tunnels.tokens().await.map_err(|why| RequestFailure::Refused(why.to_string()))?,
+            Some(tunnels) if needs_token && self.connection.tokens.is_empty() => {
+                tunnels.tokens().await.map_err(|why| RequestFailure::Refused(why.to_string()))?
+            }
             _ => &self.connection.tokens,
         };
-        let mut tokens = known.iter().filter(|_| body.is_some());
+        let mut tokens = known.iter().filter(|_| needs_token);
         let mut answer = self.ask(address, method, path, body, tokens.next()).await;
         for token in tokens {
             if !matches!(answer, Ok((StatusCode::UNAUTHORIZED, _))) {
@@ -174,7 +208,7 @@ fn silence(error: &Error) -> RequestFailure {
     }
 }
 
-fn answer(status: StatusCode, value: Value) -> Result<Value, Failure> {
+pub(crate) fn answer(status: StatusCode, value: Value) -> Result<Value, Failure> {
     let why = || message(&value, status);
     match status.as_u16() {
         200..=299 => Ok(value),

@@ -28,6 +28,8 @@ pub(crate) struct Connection {
     pub(crate) tokens: Vec<String>,
     /// Set when a certificate to trust is known.
     pub(crate) tls: Option<Arc<ClientConfig>>,
+    /// The same without the client certificate.
+    anonymous_tls: Option<Arc<ClientConfig>>,
     /// The same for members that another member names, in a pod.
     members_tls: Option<Arc<ClientConfig>>,
     /// Name in the members' certificates.
@@ -84,6 +86,7 @@ impl Connection {
             addresses,
             tokens: tokens.unwrap_or_default(),
             tls,
+            anonymous_tls: ca.as_deref().map(|ca| tls_config(ca, None)).transpose()?.map(Arc::new),
             members_tls: in_pod(),
             server_name: args.server_name.clone().or(file.server_name),
             timeout: args.timeout,
@@ -99,11 +102,17 @@ impl Connection {
             source: format!("{}, pods of {}", tunnels.pods.join(", "), tunnels.cluster),
             tokens: Vec::new(),
             tls: None,
+            anonymous_tls: None,
             members_tls: None,
             server_name: None,
             timeout: args.timeout,
             tunnels: Some(tunnels),
         }
+    }
+
+    /// The same with `token` as the only credential. An agent would prefer the client certificate, which has every right.
+    pub(crate) fn with_token(&self, token: &str) -> Self {
+        Self { tokens: vec![token.to_owned()], tls: self.anonymous_tls.clone(), ..self.clone() }
     }
 
     /// The same for other members; what is no address is left out.

@@ -7,20 +7,25 @@
 
 mod account;
 mod args;
+mod audit;
 mod backup;
 mod certs;
 mod change;
 mod client;
 mod connection;
+mod console;
 mod database_ca;
 mod failure;
+mod journal;
 mod member;
+mod notifications;
 mod passwords;
 mod plugin;
 mod restore;
 mod secret;
 mod settings;
 mod tables;
+mod token;
 mod tunnels;
 mod upgrade;
 mod verify;
@@ -48,6 +53,9 @@ fn main() -> ExitCode {
     if let Command::Completion { shell } = args.command {
         clap_complete::generate(shell, &mut Args::command(), "regentctl", &mut std::io::stdout());
         return ExitCode::SUCCESS;
+    }
+    if let Command::Token { command } = &args.command {
+        return token::run(command, args.output).map_or_else(|failure| report(&failure, None), |()| ExitCode::SUCCESS);
     }
     // Scripts get it when they ask for it, or when something fails.
     let told = args.verbose || (args.output == Output::Table && std::io::stdout().is_terminal());
@@ -132,7 +140,11 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
         Command::Passwords { command: PasswordsCommand::Change(wish) } => account::change(&client, &wish, output).await,
         Command::Certs { command } => certs::run(&client, command.as_ref(), output).await,
         Command::Member { command } => member::run(&client, &command, output).await,
-        Command::Completion { .. } => Ok(()), // done before there was a client
+        Command::Audit(selection) => audit::log(&client, &selection, output).await,
+        Command::Report(args) => audit::report(&client, &args, output).await,
+        Command::Notifications { command } => notifications::run(&client, command, output).await,
+        Command::Console(args) => console::run(client, &args, output).await,
+        Command::Completion { .. } | Command::Token { .. } => Ok(()), // done before there was a client
     }
 }
 

@@ -239,6 +239,13 @@ fn number(text: String) -> Cell {
     Cell::new(text).set_alignment(CellAlignment::Right)
 }
 
+/// Rows with text that others wrote. Control characters become spaces, so that it cannot drive the terminal.
+pub(crate) fn plain<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
+    let mut table = start(&header);
+    table.add_rows(rows.iter().map(|row| row.iter().map(|cell| cell.replace(char::is_control, " "))));
+    table.trim_fmt()
+}
+
 fn start(header: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_style(NOTHING).set_content_arrangement(ContentArrangement::Disabled).set_header(header);

@@ -23,7 +23,7 @@ use base_backups::BaseBackups;
 pub use base_backups::terminate;
 use jiff::{SignedDuration, Timestamp};
 pub use process::ArchiverProcess;
-use regent_archive::{Agent, Founding, Place, Reign, Schedule, Serving, Shipper, Store, founding_id};
+use regent_archive::{Agent, Founding, JournalArchive, Place, Reign, Schedule, Serving, Shipper, Store, founding_id};
 use regent_core::backup::Drill;
 use regent_core::message::Role;
 use regent_core::state::Phase;
@@ -221,6 +221,8 @@ impl Archive {
         tracing::info!(store = self.store.url(), "Archiving the WAL or binlog whenever this member is primary");
         let mut over = StopCause::Ended;
         let _restores = restores::Serving::start(&self.source, self.config.exchange());
+        let journal = JournalArchive::open(&self.store, &self.config.cluster);
+        let journal = tokio::task::spawn_local(crate::journal::keep_archiving(journal, self.config.exchange().to_owned()));
         while !orphaned() {
             // A backup or a restore that is being made has read its own.
             if !self.maker.is_busy() && last_change(&self.backup) != self.changed {
@@ -241,6 +243,7 @@ impl Archive {
                 () = end.comes() => break,
             }
         }
+        journal.abort();
         self.maker.end();
         Ok(over)
     }

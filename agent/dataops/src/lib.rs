@@ -6,6 +6,7 @@ pub mod archiver;
 pub mod backup;
 mod command;
 mod free_space;
+pub mod journal;
 pub mod migrate;
 mod postgres_binaries;
 mod progress;

@@ -8,6 +8,7 @@ mod backup;
 mod check;
 mod database;
 pub mod ignored_files;
+mod notifications;
 mod outside;
 mod own;
 pub(crate) mod parse_error;
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 pub use backup::Backup;
 pub use database::{ApplicationConfig, Database, OtherConfig, Supervisor};
+pub use notifications::{NotificationFormat, NotificationTarget};
 pub use outside::{MoveIn, SiteConfig};
 pub use passwords::read_given;
 use regent_core::EngineKind;
@@ -67,10 +69,14 @@ pub struct Config {
     /// Certificates for connections between agents and for the API. Use one of three forms: `ca` with `cert` and `key`, `ca` with
     /// `ca_key`, or `development`. The agent reloads certificate files when they change. Required.
     pub tls: TlsFiles,
-    /// File of bearer tokens that authorize changes through the API. One token per line, at least 16 characters each. The agent
+    /// File of bearer tokens with the role `admin` in the API. One token per line, at least 16 characters each. The agent
     /// reads it at each request. Default: none.
     #[serde(default)]
     pub token_file: Option<PathBuf>,
+    /// File of [named tokens](../security/audit.md) with roles, written by `regentctl token create`. The agent reads it at each
+    /// request. Default: none.
+    #[serde(default)]
+    pub named_tokens_file: Option<PathBuf>,
     /// Reject tokens sent over plain HTTP from other hosts. Otherwise the agent accepts them and logs one warning. Default:
     /// `false`.
     #[serde(default)]
@@ -112,6 +118,9 @@ pub struct Config {
     /// [Backups](../backup/backups.md) and WAL or binlog archiving. Must be the same on all members. Default: no backups.
     #[serde(default)]
     pub backup: Option<Backup>,
+    /// Receivers of [notifications](../operate/notifications.md). Must be the same on all members. Default: none.
+    #[serde(default)]
+    pub notifications: Vec<NotificationTarget>,
     /// The source that this cluster replicates from until cutover, for an [online migration](../migrate/online.md) or a
     /// [standby cluster](../backup/standby-clusters.md). Must be the same on all members. Default: none.
     #[serde(default)]

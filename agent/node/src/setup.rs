@@ -26,6 +26,20 @@ pub fn check_engine(config: &Config) -> anyhow::Result<()> {
     make_engine(config, config.written_id().unwrap_or(MemberId(1))).map(drop)
 }
 
+/// Reads the files of named tokens and notifications. The agent starts without them, so only `regent check` does this.
+pub fn check_optional_files(config: &Config) -> anyhow::Result<()> {
+    if let Some(file) = &config.named_tokens_file {
+        let text = std::fs::read_to_string(file).map_err(|error| error.to_string());
+        text.and_then(|text| regent_access::NamedToken::parse_all(&text))
+            .map_err(|why| anyhow!("named_tokens_file: {}: {why}", file.display()))?;
+    }
+    for target in &config.notifications {
+        target.url().and_then(|_| target.key()).map_err(|why| anyhow!("notifications: {}: {why}", target.name))?;
+        regent_archive::system_trust(target.ca_file.as_deref())?;
+    }
+    Ok(())
+}
+
 /// The engine of the member's own server.
 pub fn make_engine(config: &Config, me: MemberId) -> anyhow::Result<Option<Arc<dyn DatabaseEngine>>> {
     let Some(engine) = config.engine_config(me).map_err(|message| anyhow!(message))? else { return Ok(None) };

@@ -3,6 +3,7 @@
 pub mod backup_status;
 pub mod database_ca;
 pub mod exchange;
+pub mod journal_outbox;
 pub mod record;
 pub mod restore_request;
 pub mod snapshot_marks;

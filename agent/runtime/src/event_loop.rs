@@ -90,6 +90,7 @@ pub(crate) struct Runtime {
     metrics: Arc<Metrics>,
     span: FailoverSpan,
     outage: outage::OutageLog,
+    journal: Arc<crate::journal::Journal>,
     wanted: Option<Clocks>,
     fetched: Option<Clocks>,
     done: bool,
@@ -225,6 +226,7 @@ impl Runtime {
         if let Some(outside) = &self.outside {
             outside.member(&self.member, now);
         }
+        self.journal.observe(&self.member, now);
         self.picture(now);
     }
 }

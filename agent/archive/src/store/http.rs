@@ -47,25 +47,30 @@ pub(super) struct Connector {
 impl Connector {
     /// `own`: a file with certificates that are trusted besides; `plain`: HTTP without TLS may be spoken.
     pub(super) fn new(own: Option<&Path>, plain: bool) -> Result<Self, Error> {
-        let mut roots = RootCertStore::empty();
-        if let Some(own) = own {
-            let read = CertificateDer::pem_file_iter(own).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-            let certificates = read.map_err(|error| Error::Invalid(format!("ca_file: {}: {error}", own.display())))?;
-            if roots.add_parsable_certificates(certificates).0 == 0 {
-                return Err(Error::Invalid(format!("ca_file: {} holds no certificate", own.display())));
-            }
-        }
-        let given = std::env::var("SSL_CERT_FILE").ok();
-        let system = given.iter().map(String::as_str).chain(BUNDLES).find_map(|bundle| {
-            let certificates = CertificateDer::pem_file_iter(bundle).ok()?;
-            Some(roots.add_parsable_certificates(certificates.filter_map(Result::ok)).0).filter(|many| *many > 0)
-        });
-        if system.is_none() {
-            // Small images have no bundle.
-            roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-        }
-        Ok(Self { trust: trust(roots)?, plain })
+        Ok(Self { trust: system_trust(own)?, plain })
     }
+}
+
+/// Trusts the CAs of the system, and those in the file `own`.
+pub fn system_trust(own: Option<&Path>) -> Result<ClientConfig, Error> {
+    let mut roots = RootCertStore::empty();
+    if let Some(own) = own {
+        let read = CertificateDer::pem_file_iter(own).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        let certificates = read.map_err(|error| Error::Invalid(format!("ca_file: {}: {error}", own.display())))?;
+        if roots.add_parsable_certificates(certificates).0 == 0 {
+            return Err(Error::Invalid(format!("ca_file: {} holds no certificate", own.display())));
+        }
+    }
+    let given = std::env::var("SSL_CERT_FILE").ok();
+    let system = given.iter().map(String::as_str).chain(BUNDLES).find_map(|bundle| {
+        let certificates = CertificateDer::pem_file_iter(bundle).ok()?;
+        Some(roots.add_parsable_certificates(certificates.filter_map(Result::ok)).0).filter(|many| *many > 0)
+    });
+    if system.is_none() {
+        // Small images have no bundle.
+        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
+    }
+    trust(roots)
 }
 
 /// TLS by ring, whatever else the process uses.

@@ -36,7 +36,9 @@ use crate::frontend::api_certificates::ApiCertificates;
 use crate::frontend::backend;
 use crate::frontend::backend::AgentBackend;
 use crate::frontend::conditions::Conditions;
+use crate::frontend::diagnostics::AgentDiagnostics;
 use crate::frontend::metrics::Metrics;
+use crate::journal::Journal;
 use crate::kubernetes::KubernetesReporter;
 use crate::membership::joining::Membership;
 use crate::membership::leaving::Departure;
@@ -114,10 +116,11 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
         Prober { shared: Arc::clone(&shared), engine: Arc::clone(engine), state: plain }.start();
     }
     let backend = Arc::new(ApiBridge::new(AgentBackend::new(Arc::clone(&shared), engine.clone(), logs)));
+    let journal = Journal::start(&config, &shared).context("cannot start the journal's thread")?;
     let api = {
         let _traffic = traffic.enter();
         let certificates = ApiCertificates::of_member(place.tls.clone(), consensus.state());
-        backend::serve(&config, certificates, backend, figures)?
+        backend::serve(&config, certificates, backend, figures, Some(AgentDiagnostics::start(&config, &journal, traffic)))?
     };
     certificate::keep(place.tls.clone());
     tokio::spawn(disk_reserve::keep(config.directory.clone()));
@@ -176,6 +179,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
         metrics,
         span: FailoverSpan::default(),
         outage,
+        journal,
         wanted: None,
         fetched: None,
         done: false,

@@ -33,6 +33,13 @@ impl Certificates for ApiCertificates {
         self.tls.api_config()
     }
 
+    fn holder(&self, verified: &[CertificateDer<'_>]) -> String {
+        match self.tls.peer_name(Some(verified)).map(|name| name.holder) {
+            Ok(Holder::Member(member)) => format!("certificate of {member}"),
+            _ => "client certificate".to_owned(),
+        }
+    }
+
     /// People with `client.pem` and members of this cluster; a member-to-be may only ask to be taken in, and one that was removed not even that.
     fn may_change(&self, verified: &[CertificateDer<'_>]) -> bool {
         let is_spent = |member| self.agreed.as_ref().is_some_and(|agreed| agreed.borrow().state.is_spent(member));

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use regent_api::{ActError, Action, Api, ApiOptions, Backend, Metrics, ServerFacts};
+use regent_api::{ActError, Action, Api, ApiOptions, Auditing, Backend, Diagnostics, Metrics, ServerFacts};
 use regent_consensus::ProposeError;
 use regent_core::backup::{BackupStatus, RestoreStatus};
 use regent_core::settings::Acknowledge;
@@ -60,6 +60,7 @@ pub(crate) fn serve(
     certificates: ApiCertificates,
     backend: Arc<dyn Backend>,
     metrics: Arc<Metrics>,
+    diagnostics: Option<Arc<dyn Diagnostics>>,
 ) -> anyhow::Result<Api> {
     let options = ApiOptions {
         tls: Some(Arc::new(certificates)),
@@ -67,7 +68,8 @@ pub(crate) fn serve(
         token_needs_tls: config.token_needs_tls,
         ..ApiOptions::new(SocketAddr::new(config.listen.host, config.listen.api))
     };
-    Ok(Api::start(options, backend, metrics)?)
+    let auditing = Auditing { named_tokens_file: config.named_tokens_file.clone(), diagnostics };
+    Ok(Api::start_audited(options, backend, metrics, auditing)?)
 }
 
 /// The leader's view, with what this member alone knows of itself.

@@ -103,6 +103,8 @@ impl Environment {
             supervisor: Some(Supervisor { socket: self.socket.clone(), command: self.command.clone(), user: None, root: None }),
             tls: TlsFiles::Authority { ca: secret("ca.crt"), ca_key: secret("ca.key") },
             token_file: Some(secret("token")),
+            named_tokens_file: None,
+            notifications: Vec::new(),
             token_needs_tls: self.token_needs_tls,
             settings: self.settings.clone(),
             tags: Tags::default(),

@@ -1,0 +1,120 @@
+//! Named API tokens and their roles.
+//!
+//! The file has one line per token: `NAME ROLE SHA256`. It holds no secret. It is separate from `token_file`, because an older
+//! agent would accept such a line as an admin token.
+
+use std::fmt;
+use std::str::FromStr;
+
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+const NAME_MAX: usize = 64;
+
+/// What a caller may do. Each role includes the ones before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// Read everything, and change nothing.
+    View,
+    /// Make the changes that cannot lose data.
+    Operate,
+    /// Make every change.
+    Admin,
+}
+
+/// An authenticated caller: the reply to `GET /whoami`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    /// The name in the audit log.
+    pub name: String,
+    /// What the caller may do.
+    pub role: Role,
+}
+
+/// One line of the file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedToken {
+    /// Whose token it is.
+    pub identity: Identity,
+    sha256: String,
+}
+
+impl NamedToken {
+    /// Fails if the name is invalid.
+    pub fn new(name: &str, role: Role, token: &str) -> Result<Self, String> {
+        Self::with_hash(name, role, sha256(token))
+    }
+
+    fn with_hash(name: &str, role: Role, sha256: String) -> Result<Self, String> {
+        // Without spaces, no name can imitate "shared token" or "client certificate".
+        let is_allowed = |c: char| c.is_alphanumeric() || ".-_@+".contains(c);
+        if name.is_empty() || name.chars().count() > NAME_MAX || !name.chars().all(is_allowed) {
+            return Err(format!("a name has 1 to {NAME_MAX} letters, digits and . - _ @ +"));
+        }
+        Ok(Self { identity: Identity { name: name.to_owned(), role }, sha256 })
+    }
+
+    /// Whether `token` is this one. The time that comparing hashes takes reveals nothing about a token.
+    #[must_use]
+    pub fn matches(&self, token: &str) -> bool {
+        self.sha256.eq_ignore_ascii_case(&sha256(token))
+    }
+
+    /// Parses one line. A blank line or a comment gives `None`.
+    pub fn parse(line: &str) -> Result<Option<Self>, String> {
+        let content = line.trim_start_matches('\u{feff}').split('#').next().unwrap_or_default();
+        match content.split_whitespace().collect::<Vec<_>>()[..] {
+            [] => Ok(None),
+            [name, role, hash] if hex::decode(hash).is_ok_and(|hash| hash.len() == SHA256.output_len()) => {
+                Self::with_hash(name, role.parse()?, hash.to_owned()).map(Some)
+            }
+            _ => Err("expected NAME ROLE SHA256, as `regentctl token create` writes it".to_owned()),
+        }
+    }
+
+    /// Parses a file. An error names the line, and quotes nothing.
+    pub fn parse_all(text: &str) -> Result<Vec<Self>, String> {
+        let parse = |(number, line): (usize, &str)| Self::parse(line).map_err(|why| format!("line {number}: {why}")).transpose();
+        (1..).zip(text.lines()).filter_map(parse).collect()
+    }
+}
+
+fn sha256(token: &str) -> String {
+    hex::encode(digest(&SHA256, token.as_bytes()))
+}
+
+impl fmt::Display for NamedToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {}", self.identity.name, self.identity.role, self.sha256)
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl FromStr for Role {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let found = [Self::View, Self::Operate, Self::Admin].into_iter().find(|role| role.to_string() == text);
+        found.ok_or_else(|| "the roles are view, operate and admin".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_authenticates_its_token_and_not_its_hash() {
+        let line = NamedToken::new("dba", Role::Operate, "secret").unwrap();
+        let read = NamedToken::parse_all(&format!("\u{feff}# on call\r\n{line}\r\n")).unwrap().remove(0);
+        assert_eq!((read.matches("secret"), read.matches(&line.sha256), read.identity.role), (true, false, Role::Operate));
+        assert!(NamedToken::parse_all("\ndba admin secret").unwrap_err().starts_with("line 2"));
+        assert!(NamedToken::new("a admin", Role::View, "secret").is_err());
+    }
+}

@@ -1,0 +1,81 @@
+//! Reaches the members. It remembers their addresses, so the console outlives the member that it was started with.
+
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use hyper::{Method, StatusCode};
+use regent_access::Identity;
+use regent_core::view::ClusterView;
+use serde::Deserialize as _;
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::journal::{Agent, agents};
+
+/// An agent gives up on a change after 10 s.
+const CHANGE: Duration = Duration::from_secs(11);
+/// An agent waits up to 1.5 s for the Raft leader's view.
+const STATUS: Duration = Duration::from_millis(2500);
+
+pub(super) struct Gateway {
+    pub(super) cluster: String,
+    agents: watch::Sender<Vec<Agent>>,
+}
+
+impl Gateway {
+    pub(super) fn new(view: &ClusterView) -> Self {
+        Self { cluster: view.name.clone(), agents: watch::Sender::new(agents(view)) }
+    }
+
+    pub(super) fn agents(&self) -> Vec<Agent> {
+        self.agents.borrow().clone()
+    }
+
+    /// Asks all members at once, so that a login needs only one of them.
+    pub(super) async fn identify(&self, client: &Client) -> Result<Identity, Failure> {
+        let clients: Vec<Client> = self.agents().iter().map(|agent| client.to(&[&agent.api_address])).collect();
+        let mut replies: FuturesUnordered<_> = clients.iter().map(|client| client.get::<Identity>("/whoami")).collect();
+        let mut failure = Failure::Unreachable("the cluster has no members yet".to_owned());
+        while let Some(reply) = replies.next().await {
+            match reply {
+                Ok(identity) => return Ok(identity),
+                Err(other) if !matches!(failure, Failure::Denied(_)) => failure = other,
+                Err(_) => {}
+            }
+        }
+        Err(failure)
+    }
+
+    pub(super) async fn forward(
+        &self,
+        client: &Client,
+        member: &str,
+        method: &Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<(StatusCode, Value), Failure> {
+        let agent = self.agents().into_iter().find(|agent| agent.name == member);
+        let address = agent.ok_or_else(|| Failure::Usage(format!("there is no member '{member}'")))?.api_address;
+        if method != Method::GET {
+            return client.patient(CHANGE).forward(&address, method, path, Some(body)).await;
+        }
+        let reply = client.forward(&address, method, path, None);
+        if path != "/cluster" {
+            return reply.await;
+        }
+        let (status, reply) = timeout(STATUS, reply)
+            .await
+            .map_err(|_| Failure::Unreachable(format!("{address}: no answer within {STATUS:?}")))??;
+        // Only a member with a leader knows the current membership.
+        if let Some(view) =
+            ClusterView::deserialize(&reply).ok().filter(|view| view.leader.is_some() && view.name == self.cluster)
+        {
+            self.agents.send_replace(agents(&view));
+        }
+        Ok((status, reply))
+    }
+}

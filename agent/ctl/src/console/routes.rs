@@ -1,0 +1,192 @@
+//! The HTTP interface between the console's page and `regentctl`. It is private to the two.
+
+use std::str::FromStr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::{Bytes, Incoming};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, ORIGIN};
+use hyper::http::request::Parts;
+use hyper::http::uri::Authority;
+use hyper::{HeaderMap, Request, Response, StatusCode};
+use percent_encoding::percent_decode_str;
+use regent_core::replies::ErrorReply;
+use regent_journal::export::{AUDIT_COLUMNS, REPORT_COLUMNS, csv};
+use regent_journal::report::Targets;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::gateway::Gateway;
+use super::sessions::{Session, Sessions};
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::journal::{Journals, now_ms};
+
+const BODY_MAX: usize = 64 << 10;
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+const CSV: &str = "text/csv; charset=utf-8";
+
+type Reply = Response<Full<Bytes>>;
+
+pub(super) struct Console {
+    client: Client,
+    gateway: Gateway,
+    sessions: Mutex<Sessions>,
+}
+
+impl Console {
+    /// Also returns the code of the one-time link, if the agents accept `client`'s own credentials.
+    pub(super) async fn open(client: Client, lifetime: Duration) -> Result<(Self, Option<String>), Failure> {
+        let (gateway, mut sessions) = (Gateway::new(&client.cluster().await?), Sessions::new(lifetime));
+        let client = client.authenticated();
+        let code = match gateway.identify(&client).await {
+            Ok(identity) => Some(sessions.invite(Session { identity, client: client.clone() })),
+            Err(Failure::Denied(_)) => None,
+            Err(Failure::Refused(why)) => return Err(Failure::Refused(format!("the agents are too old for the console: {why}"))),
+            Err(failure) => return Err(failure),
+        };
+        Ok((Self { client, gateway, sessions: Mutex::new(sessions) }, code))
+    }
+
+    pub(super) async fn answer(&self, request: Request<Incoming>) -> Reply {
+        let (head, body) = request.into_parts();
+        if !is_local(&head.headers) {
+            return error_reply(StatusCode::FORBIDDEN, "open the console as 127.0.0.1 or localhost");
+        }
+        if let Some((media_type, contents)) = regent_console::file(head.uri.path()) {
+            return reply(StatusCode::OK, media_type, contents);
+        }
+        self.route(&head, body).await.unwrap_or_else(|failure| {
+            let status = match failure {
+                Failure::Usage(_) => StatusCode::BAD_REQUEST,
+                Failure::Denied(_) => StatusCode::UNAUTHORIZED,
+                Failure::Refused(_) | Failure::NotReady(_) => StatusCode::CONFLICT,
+                Failure::Unreachable(_) => StatusCode::SERVICE_UNAVAILABLE,
+                Failure::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,
+            };
+            error_reply(status, &failure.to_string())
+        })
+    }
+
+    async fn route(&self, head: &Parts, body: Incoming) -> Result<Reply, Failure> {
+        let (path, body): (Vec<&str>, _) = (head.uri.path().splitn(5, '/').skip(1).collect(), read_json(body).await?);
+        let id =
+            head.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer ")).unwrap_or_default();
+        let session = self.sessions().find(id).ok_or_else(|| Failure::Denied("the login has expired".to_owned()));
+        let value = match (head.method.as_str(), &path[..]) {
+            ("POST", ["api", "session"]) => self.log_in(&body).await?,
+            ("GET", ["api", "session"]) => json!(session?.identity),
+            ("DELETE", ["api", "session"]) => {
+                self.sessions().end(id);
+                json!({})
+            }
+            ("GET", ["api", "members"]) => {
+                session.map(|_| json!({ "cluster": self.gateway.cluster, "members": self.gateway.agents() }))?
+            }
+            ("GET", ["api", page @ ("audit" | "report")]) => return self.read_journals(&session?, head, page).await,
+            ("GET" | "POST", ["api", "members", member, below]) => {
+                let target = head.uri.query().map_or_else(|| format!("/{below}"), |query| format!("/{below}?{query}"));
+                let member = percent_decode_str(member).decode_utf8_lossy();
+                let (status, value) = self.gateway.forward(&session?.client, &member, &head.method, &target, &body).await?;
+                return Ok(json_reply(status, &value));
+            }
+            _ => return Ok(error_reply(StatusCode::NOT_FOUND, "no such path")),
+        };
+        Ok(json_reply(StatusCode::OK, &value))
+    }
+
+    async fn log_in(&self, body: &Value) -> Result<Value, Failure> {
+        let session = if let Some(code) = body["code"].as_str() {
+            let used =
+                || Failure::Denied("this link works once: log in with a token, or start `regentctl console` again".to_owned());
+            self.sessions().redeem(code).ok_or_else(used)?
+        } else {
+            let token =
+                body["token"].as_str().map(str::trim).filter(|token| !token.is_empty() && HeaderValue::from_str(token).is_ok());
+            let client = self.client.with_token(token.ok_or_else(|| Failure::Denied("this is not a token".to_owned()))?);
+            Session { identity: self.gateway.identify(&client).await?, client }
+        };
+        let mut reply = json!(session.identity);
+        reply["session"] = json!(self.sessions().begin(session));
+        Ok(reply)
+    }
+
+    async fn read_journals(&self, session: &Session, head: &Parts, page: &str) -> Result<Reply, Failure> {
+        let period = parameter(head, "from_ms", 0)?..parameter(head, "to_ms", u64::MAX)?;
+        let (as_csv, asked_ms, default) = (parameter(head, "csv", false)?, now_ms(), Targets::default());
+        let journals = Journals::collect(&session.client, &self.gateway.agents(), period.start).await?;
+        if page == "audit" {
+            let log = journals.audit(&period);
+            return Ok(if as_csv {
+                reply(StatusCode::OK, CSV, csv(AUDIT_COLUMNS, &log.rows()))
+            } else {
+                json_reply(StatusCode::OK, &json!(log))
+            });
+        }
+        let restore_ms = parameter(head, "restore_ms", default.restore_ms)?;
+        let backup_percent = parameter(head, "backup_percent", default.backup_percent)?;
+        let report = journals.report(period, asked_ms, Targets { restore_ms, backup_percent });
+        Ok(if as_csv {
+            reply(StatusCode::OK, CSV, csv(REPORT_COLUMNS, &report.rows()))
+        } else {
+            json_reply(StatusCode::OK, &json!(report))
+        })
+    }
+
+    fn sessions(&self) -> MutexGuard<'_, Sessions> {
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Refuses DNS rebinding and other sites' requests. The port is free, because an SSH tunnel may change it.
+fn is_local(headers: &HeaderMap) -> bool {
+    let Some(host) = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok()) else { return false };
+    matches!(host.host(), "127.0.0.1" | "localhost" | "[::1]")
+        && headers.get(ORIGIN).is_none_or(|origin| *origin == format!("http://{host}"))
+}
+
+fn parameter<T: FromStr>(head: &Parts, name: &str, default: T) -> Result<T, Failure> {
+    let found = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()).find(|(key, _)| key == name);
+    found.map_or(Ok(default), |(_, value)| value.parse().map_err(|_| Failure::Usage(format!("{name} is invalid"))))
+}
+
+async fn read_json(body: Incoming) -> Result<Value, Failure> {
+    let bytes = timeout(BODY_TIMEOUT, Limited::new(body, BODY_MAX).collect()).await.ok().and_then(Result::ok);
+    let bytes = bytes.ok_or_else(|| Failure::Usage("the body is incomplete or larger than 64 KiB".to_owned()))?.to_bytes();
+    serde_json::from_slice(if bytes.is_empty() { b"{}" } else { &bytes })
+        .map_err(|error| Failure::Usage(format!("the body is not JSON: {error}")))
+}
+
+fn reply(status: StatusCode, media_type: &'static str, body: impl Into<Bytes>) -> Reply {
+    let mut reply = Response::new(Full::new(body.into()));
+    *reply.status_mut() = status;
+    reply.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+    for (name, value) in regent_console::HEADERS {
+        reply.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    reply
+}
+
+fn json_reply(status: StatusCode, value: &Value) -> Reply {
+    reply(status, "application/json", value.to_string())
+}
+
+fn error_reply(status: StatusCode, message: &str) -> Reply {
+    json_reply(status, &json!(ErrorReply::new(status.as_u16(), message)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_hosts_and_origins_are_refused() {
+        let allows = |host, origin| {
+            is_local(&HeaderMap::from_iter([(HOST, HeaderValue::from_static(host)), (ORIGIN, HeaderValue::from_static(origin))]))
+        };
+        assert!(allows("localhost:80", "http://localhost:80"));
+        assert!(!allows("localhost.example.org", "http://localhost.example.org"));
+        assert!(!allows("127.0.0.1:80", "http://127.0.0.1:81"));
+    }
+}

@@ -1,0 +1,72 @@
+//! Archives the event journal in the backup repository, and reads it back.
+
+use std::convert::Infallible;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures_util::{StreamExt as _, stream};
+use regent_archive::{JournalArchive, Store};
+use regent_core::Reason;
+use regent_node::clock;
+use regent_node::config::source::Source;
+use regent_node::state::journal_outbox;
+use tokio::time::{Instant, sleep};
+
+const INTERVAL: Duration = Duration::from_secs(15);
+const DAY: Duration = Duration::from_secs(86_400);
+/// A yearly audit fits in.
+const RETENTION_DAYS: u32 = 400;
+const PARALLEL_READS: usize = 32;
+
+// Arguments of `regent journal`.
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    source: Source,
+}
+
+/// `regent journal`.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let config = args.source.load()?;
+    let backup =
+        config.backup.as_ref().with_context(|| Reason::ConfigInvalid.tag("the configuration has no `backup` section"))?;
+    crate::command::block_on(async {
+        let archive = JournalArchive::open(&Store::open(&backup.settings())?, &config.cluster);
+        let objects = archive.list().await?;
+        let mut downloads = stream::iter(&objects).map(|(_, name)| archive.get(name)).buffered(PARALLEL_READS);
+        while let Some(lines) = downloads.next().await {
+            std::io::stdout().write_all(&lines?)?;
+        }
+        Ok(())
+    })
+}
+
+/// Uploads what the agent offers in `exchange`, and applies the retention once a day.
+pub(crate) async fn keep_archiving(archive: JournalArchive, exchange: PathBuf) -> Infallible {
+    // Age follows the monotonic clock, so a wall clock that leaps ahead deletes nothing.
+    let (started_at, started) = (Duration::from_millis(clock::wall_ms()), Instant::now());
+    let (mut expired, mut was_failing) = (started, false);
+    loop {
+        sleep(INTERVAL).await;
+        let mut result = upload(&archive, &exchange).await;
+        if result.is_ok() && expired.elapsed() > DAY {
+            expired = Instant::now();
+            let now = (started_at + started.elapsed()).min(Duration::from_millis(clock::wall_ms()));
+            let oldest_seq = now.saturating_sub(DAY * RETENTION_DAYS).as_micros().try_into().unwrap_or(0);
+            result = archive.expire(oldest_seq).await.map_err(Into::into);
+        }
+        if let (false, Err(error)) = (std::mem::replace(&mut was_failing, result.is_err()), result) {
+            tracing::warn!("Cannot archive the event journal: {error:#}");
+        }
+    }
+}
+
+async fn upload(archive: &JournalArchive, exchange: &Path) -> anyhow::Result<()> {
+    let entries = journal_outbox::pending(exchange)?;
+    let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
+    let lines = entries.iter().map(|entry| Ok(serde_json::to_string(entry)? + "\n")).collect::<anyhow::Result<String>>()?;
+    archive.put(&last.member, first.seq..=last.seq, lines.as_bytes()).await?;
+    Ok(journal_outbox::confirm(exchange, last.seq)?)
+}

@@ -1,0 +1,140 @@
+//! Decides when a condition becomes an alert, and folds alerts that flap.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// An alert that returns within this time is flapping. It must then stay clear this long before its end is notified.
+const STABLE_MS: u64 = 300_000;
+
+/// A problem that is notified.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Condition {
+    /// This member reaches no majority.
+    NoQuorum,
+    /// There is a quorum, but no primary accepts writes.
+    NotWritable,
+    /// Commits wait for no replica.
+    ReplicationDegraded,
+    /// A replica is down or cannot be promoted.
+    ReplicaUnhealthy,
+    /// Archiving, a base backup or a restore drill fails.
+    BackupFailing,
+    /// This member's data volume is nearly full.
+    VolumeFull,
+    /// This member's certificate or its CA expires soon.
+    CertificateExpiring,
+}
+
+/// The start or end of a problem.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Alert {
+    /// Which problem.
+    pub condition: Condition,
+    /// `false` when it has ended.
+    pub firing: bool,
+    /// The facts and the next step.
+    pub detail: String,
+    /// Recorded without a notification, because the alert flaps.
+    pub folded: bool,
+}
+
+/// How notifications reach one target: an item of the reply to `GET /notifications`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Delivery {
+    /// The target's name.
+    pub target: String,
+    /// When it last accepted a message from this agent.
+    pub delivered_ms: Option<u64>,
+    /// Why the last attempt failed. Empty if it succeeded.
+    pub error: String,
+}
+
+/// What a member can say about a condition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// It holds, with this detail.
+    Present(String),
+    /// It does not hold.
+    Absent,
+    /// This member cannot tell, or another member reports it. An alert stays as it is.
+    Unknown,
+}
+
+/// The state of all alerts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Alerts(BTreeMap<Condition, State>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct State {
+    #[serde(skip)]
+    present_since_ms: Option<u64>,
+    firing: bool,
+    /// When it last ended, until it has been stable.
+    ended_ms: Option<u64>,
+    recurrences: u32,
+}
+
+impl Condition {
+    /// How long it must hold. An ordinary failover or restart causes these for a moment.
+    fn hold_ms(self) -> u64 {
+        match self {
+            Self::NotWritable => 2_000,
+            Self::BackupFailing => 10_000,
+            Self::ReplicaUnhealthy => 30_000,
+            _ => 0,
+        }
+    }
+}
+
+impl Alert {
+    pub(crate) fn summary(&self) -> String {
+        let (began, ended) = match self.condition {
+            Condition::NoQuorum => ("Quorum lost", "Quorum regained"),
+            Condition::NotWritable => ("No writable primary", "The primary is writable again"),
+            Condition::ReplicationDegraded => ("Replication degraded", "Replication is no longer degraded"),
+            Condition::ReplicaUnhealthy => ("Replica unhealthy", "All replicas are healthy again"),
+            Condition::BackupFailing => ("Backups are failing", "This member reports no more backup errors"),
+            Condition::VolumeFull => ("Data volume nearly full", "The data volume has space again"),
+            Condition::CertificateExpiring => ("Certificate expiring", "Certificate renewed"),
+        };
+        let title = if self.firing { began } else { ended };
+        if self.detail.is_empty() { title.to_owned() } else { format!("{title}: {}", self.detail) }
+    }
+}
+
+impl Alerts {
+    /// Whether `condition` has an alert that has not ended.
+    #[must_use]
+    pub fn is_firing(&self, condition: Condition) -> bool {
+        self.0.get(&condition).is_some_and(|state| state.firing)
+    }
+
+    /// Returns the alert that begins or ends now.
+    pub fn step(&mut self, now_ms: u64, condition: Condition, finding: Finding) -> Option<Alert> {
+        let state = self.0.entry(condition).or_default();
+        let since_ms = state.present_since_ms.take().unwrap_or(now_ms).min(now_ms);
+        let alert = |firing, detail, folded| Some(Alert { condition, firing, detail, folded });
+        match finding {
+            Finding::Present(detail) => {
+                state.present_since_ms = Some(since_ms);
+                if state.firing || now_ms - since_ms < condition.hold_ms() {
+                    return None;
+                }
+                state.firing = true;
+                state.recurrences += u32::from(state.ended_ms.take().is_some());
+                alert(true, detail, state.recurrences > 1)
+            }
+            Finding::Absent if state.firing => {
+                (state.firing, state.ended_ms) = (false, Some(now_ms));
+                alert(false, String::new(), state.recurrences > 0)
+            }
+            Finding::Absent | Finding::Unknown => {
+                state.ended_ms.take_if(|ended_ms| now_ms.abs_diff(*ended_ms) >= STABLE_MS)?;
+                let recurrences = Some(std::mem::take(&mut state.recurrences)).filter(|count| *count > 0)?;
+                alert(false, format!("stable for {} min after {} occurrences", STABLE_MS / 60_000, recurrences + 1), false)
+            }
+        }
+    }
+}

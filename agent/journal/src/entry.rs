@@ -1,0 +1,218 @@
+//! Journal entries, as they are stored and served. Times are Unix milliseconds by the recording member's clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use regent_core::Epoch;
+use regent_core::state::{AppointReason, Outcome};
+use serde::{Deserialize, Serialize};
+
+use crate::alerts::Alert;
+use crate::export::{duration, time};
+use crate::uptime::Span;
+
+/// One line of a member's journal.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Entry {
+    /// The member that recorded it.
+    pub member: String,
+    /// Increases with each entry, and is at least the Unix time of writing in µs. So a new disk does not repeat a number.
+    pub seq: u64,
+    /// When it happened.
+    pub at_ms: u64,
+    /// The event as a sentence.
+    pub summary: String,
+    /// What happened.
+    #[serde(flatten)]
+    pub event: Event,
+}
+
+/// What the journal records.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum Event {
+    /// An API request that changes something, or that was refused.
+    Request(Request),
+    /// A bootstrap, failover or switchover.
+    Promotion(Promotion),
+    /// A problem began or ended.
+    Alert(Alert),
+    /// Evidence that the cluster accepted writes.
+    Writable(Span),
+    /// The schedule asked for a base backup.
+    BackupDue {
+        /// When the next one is due.
+        until_ms: u64,
+    },
+    /// A base backup is in the repository.
+    Backup {
+        /// Its name there.
+        id: String,
+    },
+    /// A restore or restore drill ended.
+    Restore(Restore),
+    /// Events were counted and not recorded, because of the rate limit, a full queue or a failing disk.
+    Dropped {
+        /// How many.
+        count: u64,
+    },
+    /// A kind from a newer release.
+    #[serde(other)]
+    Other,
+}
+
+/// The agent records an accepted request twice: before it acts, and with the result.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Request {
+    /// The same in both entries.
+    pub id: String,
+    /// The name of the token or certificate. `None` if the caller did not authenticate.
+    pub actor: Option<String>,
+    /// The caller's IP address.
+    pub address: String,
+    /// The HTTP method, path and query.
+    pub action: String,
+    /// The body, without secrets.
+    pub parameters: String,
+    /// The HTTP status. `None` while the outcome is unknown.
+    pub status: Option<u16>,
+    /// The error message, if any.
+    pub error: String,
+}
+
+/// A finished entry of the failover history.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Promotion {
+    /// The new epoch.
+    pub epoch: Epoch,
+    /// The promoted member.
+    pub primary: String,
+    /// The primary before it.
+    pub former: Option<String>,
+    /// The kind of promotion.
+    pub reason: AppointReason,
+    /// How it ended.
+    pub outcome: Outcome,
+    /// The cause in words.
+    pub why: String,
+    /// The duration of each phase.
+    pub phases_ms: BTreeMap<String, f64>,
+    /// Estimated loss, in bytes of WAL or in transactions.
+    pub lost: u64,
+    /// Whether this member sends the notification.
+    pub notify: bool,
+}
+
+/// A timed restore.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restore {
+    /// Whether it restored a temporary copy only.
+    pub drill: bool,
+    /// The recovery target, or the base backup of a drill.
+    pub target: String,
+    /// How long it took.
+    pub duration_ms: u64,
+    /// Why it failed. Empty if it succeeded.
+    pub error: String,
+}
+
+/// The reply to `GET /journal`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Page {
+    /// In the order of writing.
+    pub entries: Vec<Entry>,
+    /// The `after` of the next page, if there is one.
+    pub next: Option<u64>,
+}
+
+impl Event {
+    /// Whether the recording member sends this event to its notification targets.
+    #[must_use]
+    pub fn notifies(&self) -> bool {
+        match self {
+            Self::Promotion(promotion) => promotion.notify,
+            Self::Alert(alert) => !alert.folded,
+            Self::Restore(restore) => !restore.drill,
+            _ => false,
+        }
+    }
+
+    /// The event as a sentence.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        match self {
+            Self::Request(request) => request.summary(),
+            Self::Promotion(promotion) => promotion.summary(),
+            Self::Alert(alert) => alert.summary(),
+            Self::Writable(span) => format!("Writable from {} to {}", time(span.from_ms), time(span.to_ms)),
+            Self::BackupDue { .. } => "A base backup is due".to_owned(),
+            Self::Backup { id } => format!("Base backup {id} is complete"),
+            Self::Restore(Restore { drill, target, duration_ms, error }) => {
+                let what = if *drill { "Restore drill".to_owned() } else { format!("Restore of {target}") };
+                if error.is_empty() {
+                    format!("{what} took {}", duration(*duration_ms))
+                } else {
+                    format!("{what} failed: {error}")
+                }
+            }
+            Self::Dropped { count } => format!("{count} events were not recorded"),
+            Self::Other => String::new(),
+        }
+    }
+}
+
+impl Request {
+    fn summary(&self) -> String {
+        let result = match self.status {
+            Some(200..=299) => "accepted".to_owned(),
+            None | Some(504) => "outcome unknown".to_owned(),
+            Some(status) => format!("refused ({status}): {}", self.error),
+        };
+        format!("{}: {result}", format!("{} {}", self.action, self.parameters).trim_end())
+    }
+}
+
+impl Promotion {
+    fn summary(&self) -> String {
+        let Self { primary, why, .. } = self;
+        let what = match self.reason {
+            AppointReason::Bootstrap => "Bootstrap",
+            AppointReason::Switchover => "Switchover",
+            AppointReason::Restart => "Restart in place",
+            _ => "Failover",
+        };
+        let result = match (self.outcome, self.former.as_ref().filter(|former| *former != primary)) {
+            (Outcome::Served, Some(former)) => format!("{primary} replaced {former} as primary"),
+            (Outcome::Served, None) => format!("{primary} is primary"),
+            (Outcome::GivenUp, _) => format!("aborted, {primary} stays primary"),
+            (Outcome::Pending | Outcome::Failed, _) => format!("{primary} did not become writable"),
+        };
+        let cause = if why.is_empty() { String::new() } else { format!(" ({why})") };
+        let loss = if self.lost > 0 { ". Acknowledged writes were lost" } else { "" };
+        format!("{what}: {result}{cause}{loss}")
+    }
+}
+
+impl Entry {
+    /// Equal for entries that describe one event.
+    fn identity(&self) -> String {
+        let Self { member, seq, at_ms, .. } = self;
+        match &self.event {
+            Event::Request(request) => format!("request {member} {}", request.id),
+            Event::Promotion(promotion) => format!("promotion {} {at_ms}", promotion.epoch),
+            Event::BackupDue { .. } => format!("due {at_ms}"),
+            Event::Backup { id } => format!("backup {id}"),
+            Event::Restore(_) => format!("restore {at_ms}"),
+            _ => format!("entry {member} {seq}"),
+        }
+    }
+}
+
+/// Sorts the entries of all members by time. Of those that describe one event, it keeps the last written.
+#[must_use]
+pub fn merge(mut entries: Vec<Entry>) -> Vec<Entry> {
+    let mut seen = BTreeSet::new();
+    entries.sort_by_key(|entry| std::cmp::Reverse(entry.seq));
+    entries.retain(|entry| seen.insert(entry.identity()));
+    entries.sort_by_key(|entry| (entry.at_ms, entry.seq));
+    entries
+}

@@ -1,0 +1,77 @@
+//! Joins the moments at which the cluster was known to accept writes into spans.
+
+use std::time::Duration;
+
+use regent_core::Epoch;
+use serde::{Deserialize, Serialize};
+
+/// A span is recorded after this long, so that it reaches the backup repository.
+const LONGEST_MS: u64 = 3_600_000;
+
+/// A time during which the cluster accepted writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Span {
+    /// Its start.
+    pub from_ms: u64,
+    /// Its end.
+    pub to_ms: u64,
+    /// The primary's epoch.
+    pub epoch: Epoch,
+    /// Whether the primary's own agent saw it. Others hear of it from the Raft leader, and miss short stalls.
+    pub direct: bool,
+}
+
+/// What a member knows after one turn of its event loop.
+#[derive(Clone, Copy, Debug)]
+pub struct Observation {
+    /// The present time.
+    pub now_ms: u64,
+    /// The last moment known to be writable.
+    pub writable_ms: u64,
+    /// The current epoch.
+    pub epoch: Epoch,
+    /// See [`Span::direct`].
+    pub direct: bool,
+    /// The total of this member's write stalls. A change ends the span.
+    pub stalled: Duration,
+    /// Moments further apart are not joined.
+    pub tolerance_ms: u64,
+}
+
+/// The span that is still growing.
+#[derive(Debug, Default)]
+pub struct Uptime {
+    open: Option<Span>,
+    /// The current epoch, and when it was first seen. Earlier moments belong to the former primary.
+    epoch: Option<(Epoch, u64)>,
+    stalled: Duration,
+}
+
+impl Uptime {
+    /// The span that has not been recorded yet.
+    #[must_use]
+    pub fn open(&self) -> Option<Span> {
+        self.open
+    }
+
+    /// Returns the span that this observation ends.
+    pub fn observe(&mut self, seen: Observation) -> Option<Span> {
+        let Observation { now_ms, writable_ms, epoch, direct, stalled, tolerance_ms } = seen;
+        let since_ms = self.epoch.filter(|(known, _)| *known == epoch).map_or(now_ms, |(_, since_ms)| since_ms.min(now_ms));
+        self.epoch = Some((epoch, since_ms));
+        if writable_ms < since_ms || now_ms.saturating_sub(writable_ms) > tolerance_ms {
+            return self.open.take();
+        }
+        let has_stalled = std::mem::replace(&mut self.stalled, stalled) != stalled;
+        let continues = |open: &&mut Span| {
+            (open.epoch, open.direct) == (epoch, direct) && !has_stalled && writable_ms.abs_diff(open.to_ms) <= tolerance_ms
+        };
+        if let Some(open) = self.open.as_mut().filter(continues) {
+            open.to_ms = open.to_ms.max(writable_ms);
+            if open.to_ms - open.from_ms < LONGEST_MS {
+                return None;
+            }
+        }
+        self.open.replace(Span { from_ms: writable_ms, to_ms: writable_ms, epoch, direct })
+    }
+}

@@ -1,0 +1,148 @@
+//! Derives events from a member's periodic look at the cluster.
+
+mod conditions;
+
+use regent_core::backup::{BackupStatus, RestoreStatus};
+use regent_core::state::{AppointReason, HistoryEntry, Outcome, SyncMode};
+use regent_core::view::{ClusterView, MemberView};
+use regent_core::{Epoch, MemberId};
+use serde::{Deserialize, Serialize};
+
+use crate::alerts::{Alerts, Condition};
+use crate::{Event, Promotion, Restore};
+
+/// Missed backup times that one step records.
+const DUE_MAX: usize = 100;
+
+/// What a member knows at one moment.
+#[derive(Clone, Copy)]
+pub struct Status<'a> {
+    /// The present time.
+    pub now_ms: u64,
+    /// This member.
+    pub member: &'a MemberView,
+    /// The cluster. Its `history` is not read.
+    pub cluster: &'a ClusterView,
+    /// The failover history.
+    pub history: &'a [&'a HistoryEntry],
+    /// No majority has been heard for a whole lease.
+    pub cut_off: bool,
+    /// Whether there is recent evidence of writes.
+    pub writable: bool,
+    /// The archiver's report.
+    pub backups: Option<&'a BackupStatus>,
+    /// How often the archiver reports.
+    pub archive_interval_ms: u64,
+    /// The restore in place on this member.
+    pub restore: Option<&'a RestoreStatus>,
+    /// The first scheduled base backup after a time.
+    pub next_backup_ms: &'a dyn Fn(u64) -> Option<u64>,
+}
+
+/// What has been recorded already. It is saved, so that a restart repeats nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Watch {
+    /// The time of the first step. Earlier history is imported without notifications.
+    started_ms: Option<u64>,
+    /// A new cluster is degraded until its replicas are cloned, and that is no alert.
+    was_synchronous: bool,
+    alerts: Alerts,
+    promotion: Option<(Epoch, u64)>,
+    backup_due_ms: Option<u64>,
+    backup_ms: u64,
+    drill_ms: u64,
+    /// The ID and start of the running restore.
+    restore: Option<(String, u64)>,
+}
+
+impl Watch {
+    /// Returns the new events, each with its time.
+    pub fn step(&mut self, status: Status<'_>) -> Vec<(u64, Event)> {
+        if status.cluster.cluster_id.is_empty() {
+            return Vec::new();
+        }
+        self.started_ms.get_or_insert(status.now_ms);
+        self.was_synchronous |= status.cluster.sync.mode == SyncMode::Sync && !status.cluster.sync.members.is_empty();
+        let mut events = self.promotions(status);
+        for (condition, finding) in conditions::find(status, self.was_synchronous) {
+            events.extend(self.alerts.step(status.now_ms, condition, finding).map(|alert| (status.now_ms, Event::Alert(alert))));
+        }
+        events.extend(std::iter::from_fn(|| self.backup_due(status)).take(DUE_MAX));
+        events.extend(status.backups.into_iter().flat_map(|backups| self.backups(backups)));
+        events.extend(status.restore.and_then(|restore| self.restore(status.now_ms, restore)));
+        events
+    }
+
+    /// Whether an alert can end only with the Raft leader's view of the other members.
+    #[must_use]
+    pub fn needs_leader_view(&self) -> bool {
+        self.alerts.is_firing(Condition::ReplicaUnhealthy)
+    }
+
+    fn promotions(&mut self, status: Status<'_>) -> Vec<(u64, Event)> {
+        let key = |entry: &HistoryEntry| Some((entry.epoch, entry.at_ms));
+        let recorded = status.history.iter().rposition(|entry| key(entry) == self.promotion);
+        let name = |id: MemberId| {
+            status
+                .cluster
+                .members
+                .iter()
+                .find(|member| member.id == id)
+                .map_or_else(|| id.to_string(), |member| member.name.clone())
+        };
+        let newest = status.history.last().map(|entry| entry.epoch);
+        let mut events = Vec::new();
+        for entry in &status.history[recorded.map_or(0, |index| index + 1)..] {
+            if entry.outcome == Outcome::Pending && Some(entry.epoch) == newest {
+                break;
+            }
+            // A restarted agent replays its Raft log, and shows an older history meanwhile.
+            if recorded.is_none() && self.promotion.is_some_and(|(_, at_ms)| entry.at_ms <= at_ms) {
+                continue;
+            }
+            self.promotion = key(entry);
+            let HistoryEntry { epoch, member, former, reason, at_ms, outcome, phases_ms, lost, why, .. } = (*entry).clone();
+            let notify = Some(at_ms) > self.started_ms
+                && member == status.member.id
+                && outcome == Outcome::Served
+                && reason != AppointReason::Bootstrap;
+            let (primary, former) = (name(member), former.map(name));
+            events.push((
+                at_ms,
+                Event::Promotion(Promotion { epoch, primary, former, reason, outcome, why, phases_ms, lost, notify }),
+            ));
+        }
+        events
+    }
+
+    fn backup_due(&mut self, status: Status<'_>) -> Option<(u64, Event)> {
+        // A changed schedule applies from now on. A time that passed while the agent was down still counts.
+        let passed = self.backup_due_ms.filter(|due_ms| *due_ms <= status.now_ms);
+        self.backup_due_ms = (status.next_backup_ms)(passed.unwrap_or(status.now_ms));
+        Some((passed?, Event::BackupDue { until_ms: self.backup_due_ms? }))
+    }
+
+    fn backups(&mut self, backups: &BackupStatus) -> Vec<(u64, Event)> {
+        let new = backups.bases.iter().filter(|base| base.at_ms > self.backup_ms);
+        let mut events: Vec<_> = new.map(|base| (base.at_ms, Event::Backup { id: base.id.clone() })).collect();
+        self.backup_ms = events.iter().map(|(at_ms, _)| *at_ms).max().unwrap_or(self.backup_ms);
+        if let Some(drill) = backups.drill.clone().filter(|drill| drill.at_ms != self.drill_ms) {
+            self.drill_ms = drill.at_ms;
+            let restore = Restore { drill: true, target: drill.base, duration_ms: drill.duration_ms, error: drill.error };
+            events.push((drill.at_ms, Event::Restore(restore)));
+        }
+        events
+    }
+
+    fn restore(&mut self, now_ms: u64, restore: &RestoreStatus) -> Option<(u64, Event)> {
+        let started_ms = self.restore.take().filter(|(id, _)| *id == restore.id).map(|(_, started_ms)| started_ms);
+        if !restore.over && restore.upgrade.is_none() {
+            self.restore = Some((restore.id.clone(), started_ms.unwrap_or(now_ms)));
+            return None;
+        }
+        let duration_ms = restore.ended_ms.saturating_sub(started_ms?);
+        let (target, error) = (restore.wish.clone(), restore.error.clone());
+        Some((restore.ended_ms, Event::Restore(Restore { drill: false, target, duration_ms, error })))
+    }
+}

@@ -1,0 +1,89 @@
+//! The alert conditions. The Raft leader reports those of the cluster, and each member reports its own.
+
+use regent_core::state::{Outcome, SyncMode};
+
+use super::Status;
+use crate::alerts::{Condition, Finding};
+use crate::export::{duration, time};
+
+const FREE_PERCENT_MIN: u64 = 10;
+const CERTIFICATE_NOTICE_MS: u64 = 30 * 86_400_000;
+/// Beyond its interval. One round of the archiver can take minutes on a slow repository.
+const ARCHIVER_SILENT_MS: u64 = 300_000;
+
+pub(super) fn find(status: Status<'_>, was_synchronous: bool) -> [(Condition, Finding); 7] {
+    let Status { cluster, member, .. } = status;
+    let of_cluster = |problem: Option<String>| match problem {
+        _ if cluster.leader.is_none() => Finding::Unknown,
+        Some(_) if cluster.leader != Some(member.id) => Finding::Unknown,
+        problem => finding(problem),
+    };
+    let has_served = status.history.iter().any(|entry| entry.outcome == Outcome::Served);
+    let is_down = !status.writable && cluster.sync.mode != SyncMode::Outside && has_served;
+    [
+        (Condition::NoQuorum, quorum(status)),
+        (Condition::NotWritable, of_cluster(is_down.then(|| cluster.status.clone()))),
+        (Condition::ReplicationDegraded, replication(status, was_synchronous)),
+        (Condition::ReplicaUnhealthy, of_cluster(unhealthy_replicas(status))),
+        (Condition::BackupFailing, backups(status)),
+        (Condition::VolumeFull, volume(status)),
+        (Condition::CertificateExpiring, certificate(status)),
+    ]
+}
+
+fn finding(problem: Option<String>) -> Finding {
+    problem.map_or(Finding::Absent, Finding::Present)
+}
+
+fn quorum(status: Status<'_>) -> Finding {
+    match (status.cut_off, status.cluster.leader.and(status.member.age_ms)) {
+        (true, _) => {
+            Finding::Present(format!("{} reaches no majority. Check the other agents and the network", status.member.name))
+        }
+        (false, Some(_)) => Finding::Absent,
+        (false, None) => Finding::Unknown,
+    }
+}
+
+fn replication(status: Status<'_>, was_synchronous: bool) -> Finding {
+    match status.cluster.sync.mode {
+        SyncMode::Degraded if was_synchronous && status.cluster.primary == Some(status.member.id) => {
+            Finding::Present("commits wait for no replica, so new writes have one copy".to_owned())
+        }
+        SyncMode::Degraded => Finding::Unknown,
+        _ => Finding::Absent,
+    }
+}
+
+fn unhealthy_replicas(status: Status<'_>) -> Option<String> {
+    let replicas =
+        status.cluster.members.iter().filter(|member| Some(member.id) != status.cluster.primary && member.standing.is_empty());
+    let problems = replicas.filter_map(|member| match member.why_not.as_str() {
+        "" => member.age_ms.is_none().then(|| format!("{}: no report", member.name)),
+        why => Some(format!("{}: {why}", member.name)),
+    });
+    Some(problems.collect::<Vec<_>>().join("; ")).filter(|problems| !problems.is_empty())
+}
+
+fn backups(status: Status<'_>) -> Finding {
+    let Some(backups) = status.backups else { return Finding::Absent };
+    match status.now_ms.saturating_sub(backups.at_ms) {
+        silent_ms if silent_ms > status.archive_interval_ms + ARCHIVER_SILENT_MS => {
+            Finding::Present(format!("`regent archive` has not reported for {}", duration(silent_ms)))
+        }
+        _ => finding(Some(backups.trouble.clone()).filter(|trouble| !trouble.is_empty())),
+    }
+}
+
+fn volume(status: Status<'_>) -> Finding {
+    let Some(volume) = status.member.volume else { return Finding::Unknown };
+    let is_full = volume.free_bytes < volume.size_bytes / 100 * FREE_PERCENT_MIN;
+    finding(is_full.then(|| format!("{} of {} MiB are free", volume.free_bytes >> 20, volume.size_bytes >> 20)))
+}
+
+fn certificate(status: Status<'_>) -> Finding {
+    let Some(certificate) = &status.member.certificate else { return Finding::Unknown };
+    let ends_ms = certificate.ends.saturating_mul(1000);
+    let is_soon = ends_ms.saturating_sub(status.now_ms) < CERTIFICATE_NOTICE_MS;
+    finding(is_soon.then(|| format!("it is valid until {}. Run `regentctl certs rotate`", time(ends_ms))))
+}

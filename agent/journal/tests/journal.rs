@@ -1,0 +1,218 @@
+//! The journal's decisions and its files.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use regent_core::backup::BackupStatus;
+use regent_core::state::{AppointReason, HistoryEntry, Outcome, SyncMode};
+use regent_core::view::{CertificateView, ClusterView, MemberView, SyncView, VolumeView};
+use regent_core::{Epoch, MemberId};
+use regent_journal::alerts::{Alerts, Condition, Finding};
+use regent_journal::report::{Cause, Report, Targets};
+use regent_journal::store::Store;
+use regent_journal::throttle::Throttle;
+use regent_journal::uptime::{Observation, Span, Uptime};
+use regent_journal::watch::{Status, Watch};
+use regent_journal::{Entry, Event, Request, Restore, export, merge};
+
+fn entries(events: Vec<(u64, Event)>) -> Vec<Entry> {
+    let entry = |(seq, (at_ms, event))| Entry { member: "m1".to_owned(), seq, at_ms, summary: String::new(), event };
+    merge((0..).zip(events).map(entry).collect())
+}
+
+fn writable(from_s: u64, to_s: u64, epoch: u64, direct: bool) -> (u64, Event) {
+    (to_s * 1000, Event::Writable(Span { from_ms: from_s * 1000, to_ms: to_s * 1000, epoch: Epoch(epoch), direct }))
+}
+
+fn report(events: Vec<(u64, Event)>) -> Report {
+    Report::new(&entries(events), 0..100_000, 200_000, Targets::default())
+}
+
+#[test]
+fn time_without_evidence_is_downtime() {
+    assert_eq!(report(Vec::new()).availability_percent, Some(0.0));
+    let report = report(vec![writable(10, 50, 1, true), writable(60, 150, 2, true)]);
+    assert_eq!(report.availability_percent, Some(80.0));
+    assert_eq!(report.outages.iter().map(|outage| outage.cause).collect::<Vec<_>>(), [Cause::NoEvidence; 2]);
+}
+
+#[test]
+fn a_replica_replaces_a_lost_journal_but_hides_no_stall() {
+    assert_eq!(report(vec![writable(0, 100, 1, false)]).downtime_ms, 0);
+    assert_eq!(report(vec![writable(0, 100, 1, false), writable(0, 40, 1, true), writable(42, 90, 1, true)]).downtime_ms, 2000);
+}
+
+#[test]
+fn backups_and_restores_are_compared_with_their_targets() {
+    let due = |at_ms, until_ms| (at_ms, Event::BackupDue { until_ms });
+    let slow = Restore { drill: true, target: String::new(), duration_ms: 600_001, error: String::new() };
+    let taken = (15, Event::Backup { id: "b".to_owned() });
+    let report = report(vec![due(10, 20), due(10, 20), taken, due(20, 30), due(30, 900_000), (40, Event::Restore(slow))]);
+    assert_eq!(
+        (report.backup_percent, report.backup_target_met, report.restore_target_met),
+        (Some(50.0), Some(false), Some(false))
+    );
+}
+
+#[test]
+fn a_span_ends_at_a_new_epoch_a_stall_and_a_silence() {
+    let mut uptime = Uptime::default();
+    // The third moment is the former primary's.
+    let seen =
+        [(0, 0, 1, 0), (5, 5, 1, 0), (6, 5, 2, 0), (8, 8, 2, 0), (9, 9, 2, 0), (12, 12, 2, 3), (14, 14, 2, 3), (30, 14, 2, 3)];
+    let ended = seen.into_iter().filter_map(|(now_ms, writable_ms, epoch, stalled)| {
+        let (epoch, stalled) = (Epoch(epoch), Duration::from_millis(stalled));
+        uptime.observe(Observation { now_ms, writable_ms, epoch, direct: true, stalled, tolerance_ms: 10 })
+    });
+    assert_eq!(ended.map(|span| (span.from_ms, span.to_ms)).collect::<Vec<_>>(), [(0, 5), (8, 9), (12, 14)]);
+}
+
+#[test]
+fn a_flapping_alert_notifies_four_times_and_ends_resolved() {
+    let mut alerts = Alerts::default();
+    let all = (0..500).filter_map(|second| {
+        let finding = if second < 100 && second % 2 == 0 { Finding::Present(String::new()) } else { Finding::Absent };
+        alerts.step(second * 1000, Condition::NoQuorum, finding)
+    });
+    assert_eq!(all.filter(|alert| !alert.folded).map(|alert| alert.firing).collect::<Vec<_>>(), [true, false, true, false]);
+}
+
+fn cluster() -> ClusterView {
+    let (me, sync) = (Some(MemberId(0)), SyncView { members: vec![MemberId(2)], ..SyncView::default() });
+    ClusterView { cluster_id: "c".to_owned(), leader: me, primary: me, sync, ..ClusterView::default() }
+}
+
+fn status<'a>(member: &'a MemberView, cluster: &'a ClusterView) -> Status<'a> {
+    Status {
+        now_ms: 0,
+        member,
+        cluster,
+        history: &[],
+        cut_off: false,
+        writable: true,
+        backups: None,
+        archive_interval_ms: 5000,
+        restore: None,
+        next_backup_ms: &|_| None,
+    }
+}
+
+#[test]
+fn problems_and_their_recovery_are_alerts() {
+    let member = |free_bytes, ends| MemberView {
+        volume: Some(VolumeView { size_bytes: 1000, free_bytes }),
+        certificate: Some(Box::new(CertificateView { ends, ..CertificateView::default() })),
+        ..MemberView::default()
+    };
+    let (mut watch, mut degraded) = (Watch::default(), cluster());
+    degraded.sync.mode = SyncMode::Degraded;
+    let mut step = |status: Status<'_>| -> Vec<_> {
+        let events = watch.step(status).into_iter();
+        events
+            .filter_map(|(_, event)| if let Event::Alert(alert) = event { Some((alert.condition, alert.firing)) } else { None })
+            .collect()
+    };
+    assert_eq!(step(status(&MemberView::default(), &degraded)), [], "the replicas are still being cloned");
+    assert_eq!(step(status(&MemberView::default(), &cluster())), []);
+    let (sick, failing) = (member(99, 100), BackupStatus { trouble: "no bucket".to_owned(), ..BackupStatus::default() });
+    let bad = Status { backups: Some(&failing), ..status(&sick, &degraded) };
+    let at_once = [Condition::ReplicationDegraded, Condition::VolumeFull, Condition::CertificateExpiring];
+    assert_eq!(step(bad), at_once.map(|condition| (condition, true)));
+    assert_eq!(step(Status { now_ms: 10_000, ..bad }), [(Condition::BackupFailing, true)]);
+    assert_eq!(step(status(&member(100, u64::MAX), &cluster())).iter().filter(|(_, firing)| !firing).count(), 4);
+}
+
+#[test]
+fn only_a_new_promotion_of_this_member_is_notified() {
+    let promotion = |epoch, member| {
+        let (former, phases_ms, lost, why, in_vain) = Default::default();
+        let (reason, outcome) = (AppointReason::Crash, Outcome::Served);
+        HistoryEntry {
+            epoch: Epoch(epoch),
+            member: MemberId(member),
+            former,
+            reason,
+            at_ms: epoch,
+            outcome,
+            phases_ms,
+            lost,
+            why,
+            in_vain,
+        }
+    };
+    let (mut watch, member, cluster) = (Watch::default(), MemberView::default(), cluster());
+    let history = [&promotion(1, 0), &promotion(2, 7), &promotion(3, 0)];
+    // The third step replays the Raft log after a restart.
+    let events = [1, 3, 1, 3]
+        .into_iter()
+        .flat_map(|length| watch.step(Status { now_ms: 1, history: &history[..length], ..status(&member, &cluster) }));
+    assert_eq!(events.map(|(_, event)| event.notifies()).collect::<Vec<_>>(), [false, false, true]);
+}
+
+#[test]
+fn backups_that_were_due_during_an_outage_are_recorded() {
+    let (mut watch, member, cluster) = (Watch::default(), MemberView::default(), cluster());
+    let hourly = Status { next_backup_ms: &|after| Some(after / 60 * 60 + 60), ..status(&member, &cluster) };
+    let due = [1, 190, 191].into_iter().flat_map(|now_ms| watch.step(Status { now_ms, ..hourly }));
+    assert_eq!(due.map(|(at_ms, _)| at_ms).collect::<Vec<_>>(), [60, 120, 180]);
+}
+
+#[test]
+fn a_result_replaces_its_intent() {
+    let request = |id: &str, status| (5, Event::Request(Request { id: id.to_owned(), status, ..Request::default() }));
+    let merged = entries(vec![request("a", None), request("b", None), request("a", Some(200))]);
+    assert_eq!(
+        merged.into_iter().map(|entry| entry.event).collect::<Vec<_>>(),
+        [request("b", None).1, request("a", Some(200)).1]
+    );
+}
+
+#[test]
+fn a_flood_of_refusals_is_limited() {
+    let mut throttle = Throttle::default();
+    assert_eq!((0..=120_000).filter(|now_ms| throttle.admits(*now_ms)).count(), 32);
+}
+
+#[test]
+fn formulas_stay_text_in_csv() {
+    assert_eq!(export::csv(["A", "B"], &[["=1+1", "a,\"b\""].map(str::to_owned)]), "\"a\",\"b\"\n\"'=1+1\",\"a,\"\"b\"\"\"\n");
+}
+
+#[test]
+fn a_torn_line_and_a_clock_step_lose_no_other_entry() {
+    let dir = tempfile::tempdir().unwrap();
+    for now_ms in [9, 3] {
+        let mut store = Store::open(dir.path(), "m1");
+        store.append(now_ms, now_ms, Event::Dropped { count: 1 });
+        store.flush().unwrap();
+        std::fs::File::options().append(true).open(dir.path().join("9000.jsonl")).unwrap().write_all(b"{\"mem").unwrap();
+    }
+    let read = Store::open(dir.path(), "m1").read(0).unwrap().entries;
+    assert_eq!(read.iter().map(|entry| entry.seq).collect::<Vec<_>>(), [9000, 9001]);
+}
+
+#[test]
+fn entries_outlast_a_failing_disk_in_bounded_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = Store::open(&dir.path().join("volume/journal"), "m1");
+    (0..1005).for_each(|count| store.append(0, 0, Event::Dropped { count }));
+    assert!(store.flush().is_err());
+    assert_eq!((store.read(0).unwrap().entries.len(), store.take_dropped()), (1000, 5));
+    std::fs::create_dir(dir.path().join("volume")).unwrap();
+    store.flush().unwrap();
+    store.append(0, 0, Event::Other);
+    let next = store.read(0).unwrap().next.unwrap();
+    assert_eq!(store.read(next).unwrap().entries.len(), 1);
+}
+
+#[test]
+fn the_oldest_segment_is_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    for first in 1..=128 {
+        std::fs::File::create(dir.path().join(format!("{first}.jsonl"))).unwrap().set_len(256 << 10).unwrap();
+    }
+    let mut store = Store::open(dir.path(), "m1");
+    store.append(1, 1, Event::Other);
+    store.flush().unwrap();
+    assert_eq!((dir.path().read_dir().unwrap().count(), dir.path().join("1.jsonl").exists()), (128, false));
+}

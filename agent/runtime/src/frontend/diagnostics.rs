@@ -1,0 +1,62 @@
+//! Answers the API's authenticated reads. Nothing here involves the event loop.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures_util::future::join_all;
+use regent_api::{ActError, Diagnostics, Topic};
+use regent_journal::Request;
+use regent_node::config::Config;
+use serde_json::{Value, json};
+use tokio::runtime::Handle;
+
+use crate::journal::Journal;
+use crate::notify::Notifier;
+
+pub(crate) struct AgentDiagnostics {
+    config: Arc<Config>,
+    journal: Arc<Journal>,
+    notifiers: Vec<Arc<Notifier>>,
+}
+
+impl AgentDiagnostics {
+    pub(crate) fn start(config: &Arc<Config>, journal: &Arc<Journal>, traffic: &Handle) -> Arc<dyn Diagnostics> {
+        let notifiers = Notifier::start_all(config, journal, traffic);
+        Arc::new(Self { config: Arc::clone(config), journal: Arc::clone(journal), notifiers })
+    }
+
+    fn endpoints(&self) -> Value {
+        let application = self.config.database.as_ref().and_then(|database| database.application.as_ref());
+        json!({
+            "read_write_port": self.config.listen.read_write,
+            "read_only_port": self.config.listen.read_only,
+            "user": application.map(|application| &application.user),
+            "database": application.map(|application| &application.database),
+        })
+    }
+}
+
+#[async_trait]
+impl Diagnostics for AgentDiagnostics {
+    fn record(&self, request: Request) {
+        self.journal.record_request(request);
+    }
+
+    async fn read(&self, topic: Topic) -> Result<Value, ActError> {
+        match topic {
+            Topic::Journal { after } => match self.journal.read_to_present(after).await {
+                Ok(page) => Ok(json!(page)),
+                Err(error) => Err(ActError::Unavailable(format!("cannot read the journal: {error}"))),
+            },
+            Topic::Endpoints => Ok(self.endpoints()),
+            Topic::Notifications => Ok(self.notifiers.iter().map(|notifier| json!(notifier.status())).collect()),
+        }
+    }
+
+    async fn test_notifications(&self, actor: &str) -> Result<Value, ActError> {
+        if self.notifiers.is_empty() {
+            return Err(ActError::Conflict("this member has no target: add `notifications` to its configuration".to_owned()));
+        }
+        Ok(json!(join_all(self.notifiers.iter().map(|notifier| notifier.test(actor))).await))
+    }
+}

@@ -1,0 +1,128 @@
+//! The agent's side of the event journal. Callers only queue events. A thread of its own does all writing.
+
+mod recorder;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use regent_core::Clocks;
+use regent_core::member::Member;
+use regent_journal::store::Store;
+use regent_journal::throttle::Throttle;
+use regent_journal::uptime::{Observation, Span, Uptime};
+use regent_journal::{Entry, Event, Page, Request};
+use regent_node::clock;
+use regent_node::config::Config;
+use tokio::sync::{Semaphore, watch};
+
+use crate::shared::Shared;
+
+const QUEUE: usize = 1024;
+
+pub(crate) struct Journal {
+    pub(crate) directory: PathBuf,
+    /// The `seq` of the newest entry.
+    pub(crate) newest: watch::Sender<u64>,
+    /// The same before this agent recorded anything.
+    pub(crate) initial_seq: u64,
+    member: String,
+    /// Held during disk I/O. The event loop never takes it.
+    store: Mutex<Store>,
+    /// One read at a time, so that a hung disk collects no threads.
+    reader: Arc<Semaphore>,
+    queue: SyncSender<(u64, Event)>,
+    dropped: AtomicU64,
+    uptime: Mutex<Uptime>,
+    /// For anonymous and for known callers, so that a flood of the first hides none of the second.
+    refusals: [Mutex<Throttle>; 2],
+    started: Instant,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Journal {
+    pub(crate) fn start(config: &Arc<Config>, shared: &Arc<Shared>) -> io::Result<Arc<Self>> {
+        let directory = config.directory.join("journal");
+        let store = Store::open(&directory, &config.member.name);
+        let (queue, events) = sync_channel(QUEUE);
+        let journal = Arc::new(Self {
+            directory,
+            newest: watch::Sender::new(store.last_seq()),
+            initial_seq: store.last_seq(),
+            member: config.member.name.clone(),
+            store: Mutex::new(store),
+            reader: Arc::new(Semaphore::new(1)),
+            queue,
+            dropped: AtomicU64::new(0),
+            uptime: Mutex::default(),
+            refusals: Default::default(),
+            started: Instant::now(),
+        });
+        let recorder = recorder::Recorder::new(&journal, config, shared);
+        std::thread::Builder::new().name("journal".to_owned()).spawn(move || recorder.run(&events))?;
+        Ok(journal)
+    }
+
+    pub(crate) fn record_request(&self, request: Request) {
+        let is_refusal = request.actor.is_none() || request.status == Some(403);
+        let throttle = &self.refusals[usize::from(request.actor.is_some())];
+        if is_refusal && !lock(throttle).admits(self.started.elapsed().as_secs() * 1000) {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.record(clock::wall_ms(), Event::Request(request));
+        }
+    }
+
+    /// Takes the member's evidence of writes. The event loop calls it on every turn.
+    pub(crate) fn observe(&self, member: &Member, now: Clocks) {
+        let Some(last) = member.last_writable(now) else { return };
+        let now_ms = clock::wall_ms();
+        let ended = lock(&self.uptime).observe(Observation {
+            now_ms,
+            writable_ms: now_ms.saturating_sub(last.ago_ms),
+            epoch: last.observed_in.unwrap_or_else(|| member.state().epoch),
+            direct: last.observed_in.is_some(),
+            stalled: member.stalled(),
+            tolerance_ms: member.state().settings.lease_ms,
+        });
+        if let Some(span) = ended.filter(|span| span.to_ms > span.from_ms) {
+            self.record(span.to_ms, Event::Writable(span));
+        }
+    }
+
+    fn record(&self, at_ms: u64, event: Event) {
+        if self.queue.try_send((at_ms, event)).is_err() {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn open_span(&self) -> Option<Span> {
+        lock(&self.uptime).open()
+    }
+
+    pub(crate) async fn read(self: &Arc<Self>, after: u64) -> io::Result<Page> {
+        let (journal, permit) = (Arc::clone(self), Arc::clone(&self.reader).acquire_owned().await);
+        tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            lock(&journal.store).read(after)
+        })
+        .await?
+    }
+
+    /// The same, and the last page ends with the span that is still growing. Its `seq` is 0.
+    pub(crate) async fn read_to_present(self: &Arc<Self>, after: u64) -> io::Result<Page> {
+        let open = self.open_span();
+        let mut page = self.read(after).await?;
+        if let Some(span) = open.filter(|_| page.next.is_none()) {
+            let event = Event::Writable(span);
+            page.entries.push(Entry { member: self.member.clone(), seq: 0, at_ms: span.to_ms, summary: event.summary(), event });
+        }
+        Ok(page)
+    }
+}

@@ -1,0 +1,142 @@
+//! The journal's thread. It writes queued events, and looks at the cluster once a second.
+
+use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::Receiver;
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
+
+use regent_archive::Schedule;
+use regent_journal::Event;
+use regent_journal::uptime::Span;
+use regent_journal::watch::{Status, Watch};
+use regent_node::clock;
+use regent_node::config::Config;
+use regent_node::state::{backup_status, journal_outbox};
+use regent_sys::file::write_shared;
+use serde::{Deserialize, Serialize};
+
+use super::{Journal, lock};
+use crate::data::restore;
+use crate::shared::Shared;
+
+const TICK: Duration = Duration::from_secs(1);
+/// If all agents die at once, the report overstates the outage by up to this many ticks.
+const CHECKPOINT_TICKS: u64 = 5;
+const DROPPED_TICKS: u64 = 60;
+const CHECKPOINT: &str = "checkpoint.json";
+
+/// What the next agent continues from. It is not synced: its loss only repeats events.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Checkpoint {
+    watch: Watch,
+    open: Option<Span>,
+}
+
+pub(super) struct Recorder {
+    journal: Arc<Journal>,
+    config: Arc<Config>,
+    shared: Arc<Shared>,
+    schedule: Option<Schedule>,
+    checkpoint: Checkpoint,
+    /// The archived and the newest `seq` when the outbox was written.
+    offered: (u64, u64),
+    is_failing: bool,
+}
+
+impl Recorder {
+    pub(super) fn new(journal: &Arc<Journal>, config: &Arc<Config>, shared: &Arc<Shared>) -> Self {
+        let saved = std::fs::read(journal.directory.join(CHECKPOINT)).unwrap_or_default();
+        Self {
+            journal: Arc::clone(journal),
+            config: Arc::clone(config),
+            shared: Arc::clone(shared),
+            schedule: config.backup.as_ref().and_then(|backup| Schedule::read(backup.at.as_deref(), &config.cluster).ok()),
+            checkpoint: serde_json::from_slice(&saved).unwrap_or_default(),
+            offered: (0, 0),
+            is_failing: false,
+        }
+    }
+
+    pub(super) fn run(mut self, queue: &Receiver<(u64, Event)>) {
+        let left_open = self.checkpoint.open.take();
+        self.append(left_open.map(|span| (span.to_ms, Event::Writable(span))));
+        for tick in 1_u64.. {
+            let until = Instant::now() + TICK;
+            while let Some(event) = until.checked_duration_since(Instant::now()).and_then(|left| queue.recv_timeout(left).ok()) {
+                // Spans end during a failover. They wait for the tick, and leave the disk to the promotion.
+                let is_request = matches!(event.1, Event::Request(_));
+                self.append([event]);
+                if is_request {
+                    let _retried_at_the_tick = lock(&self.journal.store).flush();
+                }
+            }
+            let result = self.tick(tick);
+            if let (false, Err(error)) = (std::mem::replace(&mut self.is_failing, result.is_err()), result) {
+                tracing::warn!(%error, "Cannot write the event journal; new entries stay in memory");
+            }
+        }
+    }
+
+    fn tick(&mut self, tick: u64) -> io::Result<()> {
+        let mut events = self.look();
+        if tick.is_multiple_of(DROPPED_TICKS) {
+            let count = self.journal.dropped.swap(0, Ordering::Relaxed) + lock(&self.journal.store).take_dropped();
+            events.extend((count > 0).then(|| (clock::wall_ms(), Event::Dropped { count })));
+        }
+        let is_due = !events.is_empty() || tick.is_multiple_of(CHECKPOINT_TICKS) || self.is_failing;
+        self.append(events);
+        lock(&self.journal.store).flush()?;
+        // The first entry creates the directory.
+        if !is_due || *self.journal.newest.borrow() == 0 {
+            return Ok(());
+        }
+        self.checkpoint.open = self.journal.open_span();
+        write_shared(&self.journal.directory.join(CHECKPOINT), serde_json::to_vec(&self.checkpoint)?)?;
+        self.offer()
+    }
+
+    fn append(&self, events: impl IntoIterator<Item = (u64, Event)>) {
+        for (at_ms, event) in events {
+            let mut store = lock(&self.journal.store);
+            store.append(clock::wall_ms(), at_ms, event);
+            self.journal.newest.send_replace(store.last_seq());
+        }
+    }
+
+    fn look(&mut self) -> Vec<(u64, Event)> {
+        let (shared, now_ms, backup) = (&self.shared, clock::wall_ms(), self.config.backup.as_ref());
+        if self.checkpoint.watch.needs_leader_view() {
+            shared.cluster_glanced.store(now_ms, Ordering::Relaxed);
+        }
+        let snapshot = Arc::clone(&shared.snapshot.read().unwrap_or_else(PoisonError::into_inner));
+        let state = Arc::clone(&shared.consensus().state().borrow().state);
+        let schedule = self.schedule.as_ref().filter(|_| !state.stands_by());
+        self.checkpoint.watch.step(Status {
+            now_ms,
+            member: &snapshot.0,
+            cluster: &snapshot.1,
+            history: &state.history.iter().collect::<Vec<_>>(),
+            cut_off: shared.cut_off.load(Ordering::Relaxed),
+            writable: self.journal.open_span().is_some(),
+            backups: backup.and_then(|_| backup_status::read(&shared.exchange)).as_ref(),
+            archive_interval_ms: backup.map_or(0, |backup| backup.interval_s * 1000),
+            restore: restore::told(&shared.home, &shared.exchange).as_ref(),
+            next_backup_ms: &|after_ms| schedule?.next(clock::instant(after_ms)?)?.as_millisecond().try_into().ok(),
+        })
+    }
+
+    fn offer(&mut self) -> io::Result<()> {
+        if self.config.backup.is_none() || self.config.witness {
+            return Ok(());
+        }
+        let (archived, newest) = (journal_outbox::archived(&self.shared.exchange), *self.journal.newest.borrow());
+        if archived < newest && self.offered != (archived, newest) {
+            let page = lock(&self.journal.store).read(archived)?;
+            journal_outbox::offer(&self.shared.exchange, &page.entries)?;
+            self.offered = (archived, newest);
+        }
+        Ok(())
+    }
+}

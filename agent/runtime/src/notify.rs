@@ -1,0 +1,152 @@
+//! Delivers journal entries to webhooks, in order and at least once.
+//!
+//! The journal is the queue. Each target has its own task and cursor, so a dead receiver delays no other.
+
+mod message;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use message::Message;
+use regent_journal::alerts::Delivery;
+use regent_node::clock;
+use regent_node::config::{Config, NotificationTarget};
+use regent_sys::file::write_private;
+use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
+use reqwest::redirect::Policy;
+use reqwest::{Client, RequestBuilder};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::journal::Journal;
+
+/// Below the API's own limit, so that a test reports a slow receiver.
+const TIMEOUT: Duration = Duration::from_secs(8);
+/// A receiver that is back gets its messages within 5 s.
+const RETRY: Duration = Duration::from_secs(3);
+/// After a refusal that an operator must fix, such as 404.
+const RETRY_REFUSED: Duration = Duration::from_secs(30);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+
+/// Sends to one target.
+pub(crate) struct Notifier {
+    config: Arc<Config>,
+    target: NotificationTarget,
+    status: watch::Sender<Delivery>,
+}
+
+struct Failure {
+    error: String,
+    pause: Duration,
+}
+
+impl From<String> for Failure {
+    fn from(error: String) -> Self {
+        Self { error, pause: RETRY }
+    }
+}
+
+impl Notifier {
+    /// The tasks run on `traffic`, away from lease renewals.
+    pub(crate) fn start_all(config: &Arc<Config>, journal: &Arc<Journal>, traffic: &Handle) -> Vec<Arc<Self>> {
+        let start = |target: &NotificationTarget| {
+            let status = watch::Sender::new(Delivery { target: target.name.clone(), ..Delivery::default() });
+            let notifier = Arc::new(Self { config: Arc::clone(config), target: target.clone(), status });
+            traffic.spawn(Arc::clone(&notifier).follow(Arc::clone(journal)));
+            notifier
+        };
+        config.notifications.iter().map(start).collect()
+    }
+
+    pub(crate) fn status(&self) -> Delivery {
+        self.status.borrow().clone()
+    }
+
+    /// One attempt, ahead of any waiting message.
+    pub(crate) async fn test(&self, actor: &str) -> Delivery {
+        let message = Message::test(&self.config.cluster, &self.config.member.name, actor, clock::wall_ms());
+        let _shown_in_the_status = self.attempt(&message).await;
+        self.status()
+    }
+
+    async fn follow(self: Arc<Self>, journal: Arc<Journal>) {
+        let file = journal.directory.join(format!("{}.cursor", self.target.name));
+        let mut saved: Option<u64> = tokio::fs::read_to_string(&file).await.ok().and_then(|text| text.parse().ok());
+        // A new target is not sent the past.
+        let (mut cursor, mut newest) = (saved.unwrap_or(journal.initial_seq), journal.newest.subscribe());
+        while newest.wait_for(|newest| *newest > cursor).await.is_ok() {
+            let entries = journal.read(cursor).await.map(|page| page.entries).unwrap_or_default();
+            if entries.is_empty() {
+                sleep(RETRY).await;
+            }
+            for entry in entries {
+                if entry.event.notifies() {
+                    if saved.is_none() {
+                        save(file.clone(), cursor).await;
+                    }
+                    self.deliver(&Message::of(&self.config.cluster, &entry)).await;
+                    save(file.clone(), entry.seq).await;
+                    saved = Some(entry.seq);
+                }
+                cursor = entry.seq;
+            }
+        }
+    }
+
+    async fn deliver(&self, message: &Message) {
+        while let Err(failure) = self.attempt(message).await {
+            sleep(failure.pause).await;
+        }
+    }
+
+    async fn attempt(&self, message: &Message) -> Result<(), Failure> {
+        let (result, mut status) = (self.send(message).await, self.status());
+        match &result {
+            Ok(()) => (status.delivered_ms, status.error) = (Some(clock::wall_ms()), String::new()),
+            Err(Failure { error, .. }) if *error != status.error => {
+                tracing::warn!(name = self.target.name, error, "Cannot deliver a notification");
+                status.error.clone_from(error);
+            }
+            Err(_) => {}
+        }
+        self.status.send_replace(status);
+        result
+    }
+
+    async fn send(&self, message: &Message) -> Result<(), Failure> {
+        let (target, message) = (self.target.clone(), message.clone());
+        let request = spawn_blocking(move || request(&target, &message)).await.map_err(|error| error.to_string())??;
+        let reply = request.send().await.map_err(|error| format!("{:#}", anyhow::Error::new(error.without_url())))?;
+        let status = reply.status();
+        if status.is_success() {
+            return Ok(());
+        }
+        let asked =
+            reply.headers().get(RETRY_AFTER).and_then(|seconds| seconds.to_str().ok()?.parse().ok()).map(Duration::from_secs);
+        let pause =
+            asked.unwrap_or_else(|| if status.is_server_error() { RETRY } else { RETRY_REFUSED }).clamp(RETRY, RETRY_AFTER_MAX);
+        Err(Failure { error: format!("the receiver answered {status}"), pause })
+    }
+}
+
+/// Reads the target's files again, so that a corrected URL or key needs no restart. Blocks.
+fn request(target: &NotificationTarget, message: &Message) -> Result<RequestBuilder, String> {
+    let trust = regent_archive::system_trust(target.ca_file.as_deref()).map_err(|error| error.to_string())?;
+    let client = Client::builder().tls_backend_preconfigured(trust).redirect(Policy::none()).timeout(TIMEOUT);
+    let client = client.user_agent(concat!("regent/", env!("CARGO_PKG_VERSION"))).build().map_err(|error| error.to_string())?;
+    let (body, now_s) = (message.body(target.format), clock::wall_ms() / 1000);
+    let mut request = client.post(target.url()?).header(CONTENT_TYPE, "application/json").header("webhook-id", &message.id);
+    if let Some(key) = target.key()? {
+        request = request.header("webhook-timestamp", now_s).header("webhook-signature", message.signature(&key, now_s, &body));
+    }
+    Ok(request.body(body))
+}
+
+async fn save(file: PathBuf, seq: u64) {
+    if let Ok(Err(error)) = spawn_blocking(move || write_private(&file, seq.to_string())).await {
+        tracing::warn!(%error, "Cannot save which notifications were delivered");
+    }
+}
