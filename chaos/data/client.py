@@ -21,14 +21,23 @@ class Client:
     port: int
     user: str = SUPERUSER
 
-    def tool(self, program: str, *args: str | Path, stdin: str = "") -> str:
+    def command(self, program: str, *args: str | Path) -> list[str | Path]:
         login = (
             [f"--username={self.user}"]
             if POSTGRES
             else ["--no-defaults", f"--user={self.user}", "--default-character-set=utf8mb4"]
         )
-        command = self.install.command(program, *login, "--host=127.0.0.1", f"--port={self.port}", *args)
-        return run(*command, stdin=stdin, env=_ENV, quiet=True)
+        return self.install.command(program, *login, "--host=127.0.0.1", f"--port={self.port}", *args)
+
+    def tool(self, program: str, *args: str | Path, stdin: str = "") -> str:
+        return run(*self.command(program, *args), stdin=stdin, env=_ENV, quiet=True)
+
+    def session(self) -> list[str | Path]:
+        """The command of a client that answers each statement at once, and ends at the first error."""
+        client = (
+            self.command("psql", "-XqtA", "--set=ON_ERROR_STOP=1", "app") if POSTGRES else self.command(ENGINE, "-NBn", "app")
+        )
+        return ["env", *(f"{name}={value}" for name, value in _ENV.items()), *client]
 
     def sql(self, text: str, database: str = "app", force: bool = False) -> str:
         """Returns the rows, with tabs between the values. `force` goes on after an error."""

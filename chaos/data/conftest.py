@@ -1,27 +1,6 @@
-import shutil
-
 import pytest
 from cluster import Cluster
-from machine import ENGINE, POSTGRES, SEED, VERSION, WORK
-
-
-def pytest_report_header():
-    return f"{ENGINE} {VERSION}, seed {SEED}, files in {WORK}"
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport():
-    report = yield
-    if report.failed:
-        for log in sorted([*WORK.glob("*/log"), *WORK.glob("*/m*/log")], key=lambda log: log.stat().st_mtime)[-2:]:
-            report.sections.append((str(log), "\n".join(log.read_text(errors="replace").splitlines()[-30:])))
-    return report
-
-
-@pytest.hookimpl(trylast=True)
-def pytest_sessionfinish(exitstatus):
-    if exitstatus == 0:
-        shutil.rmtree(WORK)
+from machine import POSTGRES
 
 
 @pytest.fixture(scope="module")

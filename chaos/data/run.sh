@@ -24,4 +24,4 @@ tools=$("$here/../apps/install.sh" lint)/lint
 cd "$here"
 # Mounts and servers end with these namespaces. The shell is their first process, and reaps orphans.
 exec unshare --mount --pid --fork --kill-child --mount-proc bash -c '"$@"; exit' - \
-  "$tools/venv/bin/python" -m pytest "$@"
+  "$tools/venv/bin/python" -m pytest -p reporting "$@"
