@@ -1,0 +1,42 @@
+import { EXTERNAL, isHealthy, type Cluster, type Member } from "./cluster";
+import { ago } from "./format";
+
+export type Tone = "good" | "warn" | "bad" | "info" | "neutral";
+type Health = [tone: Tone, title: string, detail: string];
+
+export function health({ view, primary, members, stale, at, now }: Cluster): Health {
+  if (stale) return ["bad", "Status unknown", `No member answers. The last reply arrived ${ago(at, now)}.`];
+  if (view.leader === null)
+    return ["bad", "No quorum", "No reachable member has a Raft leader. Without a majority, every server is fenced."];
+  if (view.handed_over) return ["info", "Handed over", view.status];
+  if (view.primary === EXTERNAL) return [members.every(isHealthy) ? "info" : "warn", "Standby", view.status];
+  if (primary?.unreachable)
+    return ["bad", "Primary unreachable", `${primary.name} does not answer the console. Last status: ${view.status}`];
+  if (view.switchover !== null) return ["info", "Switchover in progress", view.switchover];
+  if (view.phase !== "serving" || !primary?.writable) return ["bad", "No writable primary", view.status];
+  const serving = `${primary.name} is the primary.`;
+  if (view.sync.mode === "degraded")
+    return ["warn", "Replication degraded", `${serving} Commits wait for no replica, so failover is not possible.`];
+  if (view.sync.mode === "sync" && (primary.own?.sync.attached ?? Infinity) < view.sync.required_acks) {
+    return ["bad", "Commits are waiting", `${serving} Too few replicas are connected to acknowledge commits.`];
+  }
+  const unhealthy = members.filter((member) => !isHealthy(member)).map(({ name }) => name);
+  if (unhealthy.length) return ["warn", "Needs attention", `${serving} Not healthy: ${unhealthy.join(", ")}.`];
+  if (view.paused) return ["warn", "Maintenance mode", `${serving} Automatic failover is paused.`];
+  return ["good", "Healthy", `${primary.name} is the primary and accepts writes.`];
+}
+
+export function memberState(member: Member): [Tone, string] {
+  if (member.unreachable) return ["bad", "unreachable"];
+  if (member.server === "recloning") return ["warn", `recloning ${Math.floor((member.reclone_progress ?? 0) * 100)}%`];
+  if (member.server !== "running" && member.server !== "witness")
+    return [member.server === "starting" ? "warn" : "bad", member.server];
+  if (member.role === "primary") return member.writable ? ["info", "primary"] : ["bad", "not writable"];
+  return [isHealthy(member) ? "good" : "warn", member.standing || member.role];
+}
+
+export function warnings({ members }: Cluster): [member: string, text: string][] {
+  return members.flatMap(({ name, unreachable, why_not, warnings = [] }) =>
+    [unreachable ?? why_not, ...warnings].filter(Boolean).map((text): [string, string] => [name, text]),
+  );
+}

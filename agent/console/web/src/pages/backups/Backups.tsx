@@ -1,0 +1,110 @@
+import { useMutation } from "@tanstack/react-query";
+import { hasStatus, post } from "../../api/client";
+import { useCluster } from "../../api/cluster";
+import { useMemberReadings } from "../../api/queries";
+import type { BackupStatus, RestoreStatus } from "../../api/types";
+import { backupMember, backupProblem, latestRestore } from "../../model/backups";
+import { hasQuorum } from "../../model/cluster";
+import { ago, bytes, count, duration, NONE, utc } from "../../model/format";
+import { Action } from "../../ui/controls";
+import { Badge, Empty, ErrorNotice, Notice, Pending, withCode } from "../../ui/feedback";
+import { Card, Page, Stat, Time } from "../../ui/layout";
+import { Paged, Table } from "../../ui/Table";
+import { RestoreForm } from "./RestoreForm";
+import { RestoreProgress } from "./RestoreProgress";
+
+function useBackups() {
+  const cluster = useCluster();
+  const backups = useMemberReadings<BackupStatus>(cluster.reachable, "backups", 1000);
+  const restores = useMemberReadings<RestoreStatus>(cluster.reachable, "restore", 1000);
+  const shown = backups.find(({ name }) => name === cluster.primary?.name) ?? backups.find(({ data }) => data) ?? backups[0];
+  const restore = latestRestore(restores);
+  const keepers = [...new Set([...backups, ...restores].filter(({ data }) => data?.kept).map(({ name }) => name))];
+  const blocker =
+    (!hasQuorum(cluster) && "Needs a quorum") ||
+    (restore?.over === false && "A restore is running") ||
+    (keepers.length > 0 && "Confirm the last restore first");
+  const activity = backups.flatMap(({ name, data }) => (data?.doing ? `${name}: ${data.doing}` : [])).join("; ");
+  const error = shown ? shown.error : new Error("No member answers.");
+  return { status: shown?.data, source: shown?.name, error, restore, keepers, blocker, activity };
+}
+
+export function Backups() {
+  const cluster = useCluster();
+  const { status, source, error, restore, keepers, blocker, activity } = useBackups();
+  const backUp = useMutation({ mutationFn: (member?: string) => post(member, "backups") });
+  const problem = status && backupProblem(status, cluster.now);
+  if (!status && hasStatus(error, 404)) {
+    return (
+      <Page title="Backups">
+        <Empty>
+          {source} takes no backups. Add <code>backup</code> to the configuration, and run <code>regent archive</code>.
+        </Empty>
+      </Page>
+    );
+  }
+  const action = (
+    <Action needs="operate" disabled={!status || backUp.isPending} onClick={() => backUp.mutate(backupMember(cluster))}>
+      Back up now
+    </Action>
+  );
+  return (
+    <Page title="Backups" aside={action}>
+      <ErrorNotice error={backUp.error} />
+      {backUp.isSuccess && (
+        <Notice tone="info">
+          Base backup requested on {backUp.variables} at {utc(backUp.submittedAt)} UTC.
+        </Notice>
+      )}
+      {problem && <Notice tone="warn">{withCode(`${source}: ${problem}`)}</Notice>}
+      {status && !error ? <Figures status={status} now={cluster.now} /> : <Pending error={error} />}
+      <RestoreProgress restore={restore} keepers={keepers} />
+      <RestoreForm status={status} blocker={blocker} />
+      {status && (
+        <Card title="Base backups" aside={<small>{activity || status.store}</small>}>
+          <BaseBackups bases={status.bases} />
+        </Card>
+      )}
+    </Page>
+  );
+}
+
+function Figures({ status, now }: { status: BackupStatus; now: number }) {
+  const { drill, restorable_ms } = status;
+  const newest = status.bases.findLast((base) => !base.founding);
+  const age = (title: string, ms?: number | null) => (
+    <Stat title={title} value={ms ? ago(ms, now) : NONE}>
+      {ms ? `${utc(ms)} UTC` : "None yet"}
+    </Stat>
+  );
+  return (
+    <div className="stats">
+      {age(drill?.error ? "Latest archived time" : "Latest restorable time", restorable_ms)}
+      {age("Newest base backup", newest?.at_ms)}
+      <Stat title="Restore drill" value={drill ? (drill.error ? "Failed" : "Passed") : NONE}>
+        {drill ? drill.error || `${ago(drill.at_ms, now)}, in ${duration(drill.duration_ms)}` : "None yet"}
+      </Stat>
+      <Stat title="Repository size" value={bytes(status.stored_bytes)}>
+        {count(status.gaps, "gap")} in the archive
+      </Stat>
+    </div>
+  );
+}
+
+function BaseBackups({ bases }: Pick<BackupStatus, "bases">) {
+  const columns = ["Time (UTC)", "ID", "Member", "Size", "Encrypted", "Backup history", "Status"];
+  const cells = (base: BackupStatus["bases"][number]) => [
+    <Time ms={base.at_ms} />,
+    <code>{base.id}</code>,
+    base.member,
+    bytes(base.stored),
+    base.encrypted ? "Yes" : "No",
+    base.founding ?? "Current",
+    base.verified ? <Badge tone="good">Verified</Badge> : <Badge tone="warn">Not verified</Badge>,
+  ];
+  return (
+    <Paged items={bases} size={10}>
+      {(page) => <Table columns={columns} rows={page.map(cells)} empty="No base backup is complete yet." />}
+    </Paged>
+  );
+}
