@@ -154,7 +154,7 @@ impl Event {
                     format!("{what} failed: {error}")
                 }
             }
-            Self::Dropped { count } => format!("{count} events were not recorded"),
+            Self::Dropped { count } => format!("Events left out by the rate limit or a failing disk: {count}"),
             Self::Other => String::new(),
         }
     }

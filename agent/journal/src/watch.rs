@@ -2,7 +2,8 @@
 
 mod conditions;
 
-use regent_core::backup::{BackupStatus, RestoreStatus};
+use jiff::Timestamp;
+use regent_core::backup::{BackupStatus, BaseStatus, RestoreStatus};
 use regent_core::state::{AppointReason, HistoryEntry, Outcome, SyncMode};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Epoch, MemberId};
@@ -124,8 +125,9 @@ impl Watch {
     }
 
     fn backups(&mut self, backups: &BackupStatus) -> Vec<(u64, Event)> {
-        let new = backups.bases.iter().filter(|base| base.at_ms > self.backup_ms);
-        let mut events: Vec<_> = new.map(|base| (base.at_ms, Event::Backup { id: base.id.clone() })).collect();
+        let all = backups.bases.iter().map(|base| (taken_ms(base), base));
+        let new = all.filter(|(at_ms, _)| *at_ms > self.backup_ms);
+        let mut events: Vec<_> = new.map(|(at_ms, base)| (at_ms, Event::Backup { id: base.id.clone() })).collect();
         self.backup_ms = events.iter().map(|(at_ms, _)| *at_ms).max().unwrap_or(self.backup_ms);
         if let Some(drill) = backups.drill.clone().filter(|drill| drill.at_ms != self.drill_ms) {
             self.drill_ms = drill.at_ms;
@@ -145,4 +147,10 @@ impl Watch {
         let (target, error) = (restore.wish.clone(), restore.error.clone());
         Some((restore.ended_ms, Event::Restore(Restore { drill: false, target, duration_ms, error })))
     }
+}
+
+/// The time in the backup's name. Its `at_ms` is that of its last transaction, which can precede the scheduled time.
+fn taken_ms(base: &BaseStatus) -> u64 {
+    let named = base.id.split_once('-').and_then(|(time, _)| time.parse::<Timestamp>().ok()?.as_millisecond().try_into().ok());
+    named.unwrap_or(base.at_ms)
 }

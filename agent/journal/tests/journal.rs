@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use regent_core::backup::BackupStatus;
+use regent_core::backup::{BackupStatus, BaseStatus};
 use regent_core::state::{AppointReason, HistoryEntry, Outcome, SyncMode};
 use regent_core::view::{CertificateView, ClusterView, MemberView, SyncView, VolumeView};
 use regent_core::{Epoch, MemberId};
@@ -155,6 +155,13 @@ fn backups_that_were_due_during_an_outage_are_recorded() {
     let hourly = Status { next_backup_ms: &|after| Some(after / 60 * 60 + 60), ..status(&member, &cluster) };
     let due = [1, 190, 191].into_iter().flat_map(|now_ms| watch.step(Status { now_ms, ..hourly }));
     assert_eq!(due.map(|(at_ms, _)| at_ms).collect::<Vec<_>>(), [60, 120, 180]);
+}
+
+#[test]
+fn a_backup_of_a_lagging_replica_counts_when_it_was_taken() {
+    let bases = vec![BaseStatus { id: "19700101T000105Z-00c0ffee".to_owned(), at_ms: 58_000, ..BaseStatus::default() }];
+    let (member, cluster, backups) = (MemberView::default(), cluster(), BackupStatus { bases, ..BackupStatus::default() });
+    assert_eq!(Watch::default().step(Status { backups: Some(&backups), ..status(&member, &cluster) })[0].0, 65_000);
 }
 
 #[test]

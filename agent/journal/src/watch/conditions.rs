@@ -22,7 +22,7 @@ pub(super) fn find(status: Status<'_>, was_synchronous: bool) -> [(Condition, Fi
     let is_down = !status.writable && cluster.sync.mode != SyncMode::Outside && has_served;
     [
         (Condition::NoQuorum, quorum(status)),
-        (Condition::NotWritable, of_cluster(is_down.then(|| cluster.status.clone()))),
+        (Condition::NotWritable, of_cluster(is_down.then(|| "`regentctl list` shows what each member waits for".to_owned()))),
         (Condition::ReplicationDegraded, replication(status, was_synchronous)),
         (Condition::ReplicaUnhealthy, of_cluster(unhealthy_replicas(status))),
         (Condition::BackupFailing, backups(status)),
