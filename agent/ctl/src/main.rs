@@ -71,11 +71,12 @@ fn main() -> ExitCode {
     if told {
         eprintln!("regentctl: {source}");
     }
+    let is_server = matches!(args.command, Command::Console(_));
     let result = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| Failure::Usage(format!("cannot start the runtime: {error}")))
-        .and_then(|runtime| runtime.block_on(until_ended(run(args, Client::new(connection)))));
+        .and_then(|runtime| runtime.block_on(until_ended(run(args, Client::new(connection)), is_server)));
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => report(&failure, (!told).then_some(&source)),
@@ -91,7 +92,7 @@ fn report(failure: &Failure, source: Option<&String>) -> ExitCode {
 }
 
 /// Asked to end, it leaves nothing behind that it has started.
-async fn until_ended(doing: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+async fn until_ended(doing: impl Future<Output = Result<(), Failure>>, is_server: bool) -> Result<(), Failure> {
     let ended = async {
         match signal(SignalKind::terminate()) {
             Ok(mut signal) => drop(signal.recv().await),
@@ -100,7 +101,7 @@ async fn until_ended(doing: impl Future<Output = Result<(), Failure>>) -> Result
     };
     tokio::select! {
         result = doing => result,
-        () = ended => Err(Failure::Unknown("interrupted by a signal".to_owned())),
+        () = ended => if is_server { Ok(()) } else { Err(Failure::Unknown("interrupted by a signal".to_owned())) },
     }
 }
 
