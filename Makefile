@@ -28,7 +28,7 @@ MAIN := demo up down build image check test test-all scenarios scenario bench he
 # Every integration test but those of single engines, which start a hundred clusters.
 QUICK_TESTS := $(filter-out mysql mariadb postgres,$(sort $(basename $(notdir \
 	$(patsubst %/main.rs,%,$(wildcard $(foreach dir,* */*,$(dir)/tests/*.rs $(dir)/tests/*/main.rs)))))))
-SHELLCHECKED := .ci/cache .ci/run .ci/seed $(addprefix chaos/,data/run.sh manual/machines.sh manual/run.sh pods/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
+SHELLCHECKED := agent/console/build.sh .ci/cache .ci/run .ci/seed $(addprefix chaos/,console/prepare.sh data/run.sh manual/machines.sh manual/run.sh pods/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
@@ -67,6 +67,17 @@ build-demo:
 	@echo 'Building with the profile $(BUILD) (some minutes the first time). BUILD=release gives the speed of the shipped binaries.'
 	@cargo build --profile $(BUILD) --locked -p regent -p regentctl -p regent-chaos
 
+.PHONY: console console-if-possible console-demo
+console: ## build the web console, which the next build of regentctl embeds (Node.js)
+	@agent/console/build.sh
+
+console-if-possible:
+	@agent/console/build.sh --if-possible
+
+console-demo: console build-demo ## drive Chromium through a failover and a restore on ENGINE, and check the audit log and the report (root)
+	@chaos/prepare.sh chaos/console/packages.txt
+	@REGENT_BIN=target/$(BUILD)/regent chaos/data/run.sh $(ENGINE) ../console -s $(ARGS)
+
 soak: ROUNDS = 500
 soak: build ## run the demo for hours (ROUNDS=500), print a line per round, and write REPORT=file.json
 	@$(CHAOS) soak $(OPTIONS)
@@ -85,7 +96,7 @@ power: ROUNDS = 1
 power: build ## cut power to members that acknowledge from memory, ROUNDS=1 per fault (root; ENGINE=mysql|mariadb)
 	@$(CHAOS) suite --power --engine $(ENGINE) --profile $(PROFILE) --repeat $(ROUNDS) $(if $(REPORT),--report $(REPORT)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
-up: build-demo ## start a cluster in the background, and print what to try
+up: console-if-possible build-demo ## start a cluster in the background, and print what to try
 	@target/$(BUILD)/regent-chaos up --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
 
 down: BUILT = $(firstword $(wildcard target/$(BUILD)/regent-chaos $(CHAOS)))
@@ -240,11 +251,12 @@ test-all: $(filter-out $(WITHOUT),check test test-engines test-faults test-scene
 reference: ## regenerate the CLI and configuration references in docs/reference
 	@. chaos/harness.sh; build_harness >/dev/null; $(GENERATE)
 
-check: prepare ## check format, lints, crate layers, and compatibility with the last release
+check: prepare console ## check format, lints, crate layers, and compatibility with the last release
 	$(call step,format,cargo fmt --all --check)
 	$(call step,shell scripts,shellcheck --external-sources $(SHELLCHECKED))
 	$(call step,lints,cargo clippy --quiet --workspace --all-targets --locked -- -D warnings)
 	$(call step,stock clients,chaos/apps/lint.sh)
+	$(call step,web console,npm --prefix agent/console/web run --silent check)
 	$(call step,crate layers,$(PYTHON) chaos/compat/layers.py)
 	$(call step,released interfaces,$(PYTHON) chaos/compat/check.py)
 	$(call step,dependencies,chaos/deny.sh)
@@ -292,7 +304,7 @@ test-nodes: prepare ## run every fault (or FAULTS=…) once on three Kubernetes 
 	@FAULTS=$${FAULTS:-all} chaos/scenario.sh --draw kube-faults -- $(ARGS)
 	@chaos/scenario.sh --draw kube-install
 
-build: ## build the release binaries into target/release
+build: console-if-possible ## build the release binaries into target/release
 	@chaos/prepare.sh chaos/packages-build.txt
 	@echo 'Building the programs (some minutes the first time).'
 	@cargo build --release --locked -p regent -p regentctl -p regent-chaos -p regent-benches

@@ -97,6 +97,16 @@ rows:
     seconds: 285
     run: chaos/manual/run.sh test_pages.py -k 'major_upgrade'
 
+  # Audit log, notifications, SLA report and web console
+  - name: journal
+    needs: [root, micromamba]
+    seconds: 180
+    run: chaos/data/run.sh $ENGINE ../console/test_journal.py
+  - name: console
+    needs: [root, micromamba]
+    seconds: 300
+    run: chaos/console/prepare.sh && chaos/data/run.sh $ENGINE ../console/test_browser.py
+
   # Security
   - name: connection-flood
     needs: [root]
