@@ -83,7 +83,7 @@ function TopBar({ login }: { login: Login }) {
       <div className="row">
         <strong>{cluster.view.name}</strong>
         <span className="muted">{ENGINES[cluster.view.engine]}</span>
-        <span role="status" className="no-print">
+        <span role="status" className="row no-print">
           <Badge tone={tone}>{title}</Badge>
         </span>
         <small className="no-print">Updated {ago(cluster.at, cluster.now)}</small>

@@ -17,10 +17,7 @@ export function restorableSpans(status: BackupStatus) {
 export function backupProblem(status: BackupStatus, now: number): string {
   if (now - status.at_ms > ARCHIVER_SILENT_MS)
     return `\`regent archive\` last reported ${ago(status.at_ms, now)}. Check that it is running.`;
-  return (
-    status.trouble ||
-    (status.archives ? "" : "This member does not archive the WAL or binlog now, so its figures may be out of date.")
-  );
+  return status.trouble || (status.archives ? "" : "it is not archiving the WAL or binlog now.");
 }
 
 /** The running restore, or else the last one. */

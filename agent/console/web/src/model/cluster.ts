@@ -28,7 +28,8 @@ export const nameOf = (view: ClusterView, id: number | null) =>
 export const isHealthy = (member: Member) =>
   !member.unreachable && !member.why_not && ["running", "witness"].includes(member.server);
 export const isHealthyReplica = (member: Member) => member.role === "replica" && isHealthy(member) && !member.standing;
-export const hasQuorum = ({ stale, view }: Cluster) => !stale && view.leader !== null;
+export const quorumBlocker = ({ stale, view }: Cluster) =>
+  stale ? "Needs a current status" : view.leader === null && "Needs a quorum";
 
 function failure({ error, at }: MemberReading<ClusterView>, now: number) {
   return error?.message ?? (at && now - at > STALE_MS ? "no recent reply" : undefined);
@@ -64,5 +65,7 @@ export function mergeViews(agents: Agent[], readings: MemberReading<ClusterView>
 
 export function fastestCandidate(cluster: Cluster): Member | undefined {
   const candidates = cluster.members.filter((member) => !member.unreachable && member.estimated_failover_ms !== undefined);
-  return hasQuorum(cluster) ? candidates.sort((a, b) => a.estimated_failover_ms! - b.estimated_failover_ms!)[0] : undefined;
+  return cluster.primary?.writable && !cluster.primary.unreachable
+    ? candidates.sort((a, b) => a.estimated_failover_ms! - b.estimated_failover_ms!)[0]
+    : undefined;
 }

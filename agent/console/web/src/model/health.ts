@@ -1,5 +1,5 @@
 import { EXTERNAL, isHealthy, type Cluster, type Member } from "./cluster";
-import { ago } from "./format";
+import { ago, count } from "./format";
 
 export type Tone = "good" | "warn" | "bad" | "info" | "neutral";
 type Health = [tone: Tone, title: string, detail: string];
@@ -11,7 +11,7 @@ export function health({ view, primary, members, stale, at, now }: Cluster): Hea
   if (view.handed_over) return ["info", "Handed over", view.status];
   if (view.primary === EXTERNAL) return [members.every(isHealthy) ? "info" : "warn", "Standby", view.status];
   if (primary?.unreachable)
-    return ["bad", "Primary unreachable", `${primary.name} does not answer the console. Last status: ${view.status}`];
+    return ["bad", "Primary unreachable", `${primary.name} does not answer the console. Regent reports: ${view.status}`];
   if (view.switchover !== null) return ["info", "Switchover in progress", view.switchover];
   if (view.phase !== "serving" || !primary?.writable) return ["bad", "No writable primary", view.status];
   const serving = `${primary.name} is the primary.`;
@@ -23,7 +23,12 @@ export function health({ view, primary, members, stale, at, now }: Cluster): Hea
   const unhealthy = members.filter((member) => !isHealthy(member)).map(({ name }) => name);
   if (unhealthy.length) return ["warn", "Needs attention", `${serving} Not healthy: ${unhealthy.join(", ")}.`];
   if (view.paused) return ["warn", "Maintenance mode", `${serving} Automatic failover is paused.`];
-  return ["good", "Healthy", `${primary.name} is the primary and accepts writes.`];
+  const warned = members.flatMap((member) => member.warnings ?? []).length;
+  return [
+    "good",
+    "Healthy",
+    `${primary.name} is the primary and accepts writes.${warned ? ` See ${count(warned, "warning")} below.` : ""}`,
+  ];
 }
 
 export function memberState(member: Member): [Tone, string] {

@@ -37,17 +37,20 @@ export function SlaReport() {
         <button>Update</button>
       </Form>
       <ErrorNotice error={csv.error} />
-      {data && !error ? (
-        <>
-          <MissingJournals missing={data.missing} />
-          <Figures report={data} />
-          <Outages report={data} />
-          <Recovery report={data} />
-        </>
-      ) : (
-        <Pending error={error} />
-      )}
+      {data && !error ? <Month report={data} /> : <Pending error={error} />}
     </Page>
+  );
+}
+
+function Month({ report }: { report: Report }) {
+  if (report.from_ms === report.to_ms) return <Empty>The cluster did not exist in this month.</Empty>;
+  return (
+    <>
+      <MissingJournals missing={report.missing} />
+      <Figures report={report} />
+      <Outages report={report} />
+      <Recovery report={report} />
+    </>
   );
 }
 
@@ -80,7 +83,6 @@ function Figures({ report }: { report: Report }) {
 }
 
 function Outages({ report: { from_ms, to_ms, outages } }: { report: Report }) {
-  if (from_ms === to_ms) return <Empty>The cluster did not exist in this month.</Empty>;
   const share = (ms: number) => `${(100 * ms) / (to_ms - from_ms)}%`;
   const rows = outages.map((each) => [
     <Time ms={each.from_ms} />,

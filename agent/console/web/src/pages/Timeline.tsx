@@ -15,13 +15,19 @@ export function Timeline() {
       </p>
       {view.history.length === 0 && <Empty>No member has been promoted yet.</Empty>}
       <Paged items={view.history} size={10}>
-        {(page) => page.map((entry) => <Promotion key={entryKey(entry)} view={view} entry={entry} />)}
+        {(page) =>
+          page.map((entry) => (
+            <Promotion key={entryKey(entry)} view={view} entry={entry} scaleMs={Math.max(...page.map(totalMs))} />
+          ))
+        }
       </Paged>
     </Page>
   );
 }
 
-export function Promotion({ view, entry, prefix = "" }: { view: ClusterView; entry: HistoryEntry; prefix?: string }) {
+type Props = { view: ClusterView; entry: HistoryEntry; prefix?: string; scaleMs?: number };
+
+export function Promotion({ view, entry, prefix = "", scaleMs = totalMs(entry) }: Props) {
   const [tone, outcome] = OUTCOMES[entry.outcome];
   return (
     <article className="card">
@@ -36,16 +42,16 @@ export function Promotion({ view, entry, prefix = "" }: { view: ClusterView; ent
       </div>
       {entry.why && <p className="muted">{entry.why}</p>}
       {entry.lost > 0 && <Notice tone="bad">Estimated data loss: {logAmount(view.engine, entry.lost)}</Notice>}
-      {totalMs(entry) > 0 && <Phases entry={entry} />}
+      {totalMs(entry) > 0 && <Phases entry={entry} scaleMs={scaleMs} />}
     </article>
   );
 }
 
-function Phases({ entry }: { entry: HistoryEntry }) {
+function Phases({ entry, scaleMs }: { entry: HistoryEntry; scaleMs: number }) {
   const phases = Object.entries(PHASES).filter(([name]) => name in entry.phases_ms);
   return (
     <>
-      <div className="phases">
+      <div className="phases" style={{ width: `max(20px, ${(100 * totalMs(entry)) / scaleMs}%)` }}>
         {phases.map(([name]) => (
           <span key={name} className={name} title={name} style={{ flexGrow: entry.phases_ms[name] }} />
         ))}

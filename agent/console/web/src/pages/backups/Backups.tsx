@@ -4,7 +4,7 @@ import { useCluster } from "../../api/cluster";
 import { useMemberReadings } from "../../api/queries";
 import type { BackupStatus, RestoreStatus } from "../../api/types";
 import { backupMember, backupProblem, latestRestore } from "../../model/backups";
-import { hasQuorum } from "../../model/cluster";
+import { quorumBlocker } from "../../model/cluster";
 import { ago, bytes, count, duration, NONE, utc } from "../../model/format";
 import { Action } from "../../ui/controls";
 import { Badge, Empty, ErrorNotice, Notice, Pending, withCode } from "../../ui/feedback";
@@ -21,20 +21,23 @@ function useBackups() {
   const restore = latestRestore(restores);
   const keepers = [...new Set([...backups, ...restores].filter(({ data }) => data?.kept).map(({ name }) => name))];
   const blocker =
-    (!hasQuorum(cluster) && "Needs a quorum") ||
+    quorumBlocker(cluster) ||
     (restore?.over === false && "A restore is running") ||
     (keepers.length > 0 && "Confirm the last restore first");
   const activity = backups.flatMap(({ name, data }) => (data?.doing ? `${name}: ${data.doing}` : [])).join("; ");
   const error = shown ? shown.error : new Error("No member answers.");
-  return { status: shown?.data, source: shown?.name, error, restore, keepers, blocker, activity };
+  const problem = shown?.data && backupProblem(shown.data, cluster.now);
+  // Any other member reports an empty repository, which would read as "there are no backups".
+  const status = shown?.data?.archives && !error ? shown.data : undefined;
+  return { status, problem, source: shown?.name, error, restore, keepers, blocker, activity };
 }
 
 export function Backups() {
   const cluster = useCluster();
-  const { status, source, error, restore, keepers, blocker, activity } = useBackups();
+  const { status, problem, source, error, restore, keepers, blocker, activity } = useBackups();
   const backUp = useMutation({ mutationFn: (member?: string) => post(member, "backups") });
-  const problem = status && backupProblem(status, cluster.now);
-  if (!status && hasStatus(error, 404)) {
+  const unseen = cluster.members.filter((member) => member.unreachable).map(({ name }) => name);
+  if (hasStatus(error, 404)) {
     return (
       <Page title="Backups">
         <Empty>
@@ -44,7 +47,12 @@ export function Backups() {
     );
   }
   const action = (
-    <Action needs="operate" disabled={!status || backUp.isPending} onClick={() => backUp.mutate(backupMember(cluster))}>
+    <Action
+      needs="operate"
+      blocker={quorumBlocker(cluster)}
+      disabled={backUp.isPending}
+      onClick={() => backUp.mutate(backupMember(cluster))}
+    >
       Back up now
     </Action>
   );
@@ -57,7 +65,10 @@ export function Backups() {
         </Notice>
       )}
       {problem && <Notice tone="warn">{withCode(`${source}: ${problem}`)}</Notice>}
-      {status && !error ? <Figures status={status} now={cluster.now} /> : <Pending error={error} />}
+      {unseen.length > 0 && <Notice tone="warn">No answer from {unseen.join(", ")}. A restore there would not be shown.</Notice>}
+      {status && <Figures status={status} now={cluster.now} />}
+      {!status &&
+        (problem && !error ? <Empty>Existing backups are listed once a primary archives.</Empty> : <Pending error={error} />)}
       <RestoreProgress restore={restore} keepers={keepers} />
       <RestoreForm status={status} blocker={blocker} />
       {status && (
@@ -92,14 +103,14 @@ function Figures({ status, now }: { status: BackupStatus; now: number }) {
 }
 
 function BaseBackups({ bases }: Pick<BackupStatus, "bases">) {
-  const columns = ["Time (UTC)", "ID", "Member", "Size", "Encrypted", "Backup history", "Status"];
+  const columns = ["Time (UTC)", "ID", "Member", "Size", "Encrypted", "History", "Status"];
   const cells = (base: BackupStatus["bases"][number]) => [
     <Time ms={base.at_ms} />,
     <code>{base.id}</code>,
     base.member,
     bytes(base.stored),
     base.encrypted ? "Yes" : "No",
-    base.founding ?? "Current",
+    base.founding ? <span title={base.founding}>Replaced</span> : "Current",
     base.verified ? <Badge tone="good">Verified</Badge> : <Badge tone="warn">Not verified</Badge>,
   ];
   return (

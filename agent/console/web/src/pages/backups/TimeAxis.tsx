@@ -7,11 +7,11 @@ type Props = { status: BackupStatus; rangeMs: number; value?: number; onChange: 
 
 export function TimeAxis({ status, rangeMs, value, onChange }: Props) {
   const spans = restorableSpans(status);
-  const end = spans.at(-1)?.to;
-  if (!spans[0] || !end) return <Empty>There is no restorable time range yet.</Empty>;
+  if (!spans[0]) return <Empty>There is no restorable time range yet.</Empty>;
+  const end = Math.max(...spans.map(({ to }) => to));
   const start = Math.max(spans[0].from - 1000, end - rangeMs);
   const x = (ms: number) => Math.max(0, (100 * (ms - start)) / (end - start));
-  const bases = status.bases.filter((base) => !base.founding && base.at_ms >= start && base.at_ms <= end);
+  const bases = status.bases.filter((base) => base.at_ms >= start && base.at_ms <= end);
   const ticks = [0, 1, 2, 3, 4].map((index) => utc(start + ((end - start) * index) / 4));
   return (
     <div className="axis">

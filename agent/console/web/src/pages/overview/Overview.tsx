@@ -2,7 +2,7 @@ import { useMutation } from "@tanstack/react-query";
 import { useState } from "react";
 import { post } from "../../api/client";
 import { useCluster } from "../../api/cluster";
-import { EXTERNAL, fastestCandidate, hasQuorum, isHealthy, isHealthyReplica, nameOf } from "../../model/cluster";
+import { EXTERNAL, fastestCandidate, isHealthy, isHealthyReplica, nameOf, quorumBlocker } from "../../model/cluster";
 import { count, duration, NONE } from "../../model/format";
 import { health, warnings } from "../../model/health";
 import { Action } from "../../ui/controls";
@@ -24,7 +24,7 @@ export function Overview() {
   const [tone, title, detail] = health(cluster);
   const problems = warnings(cluster).map(([member, text]) => [member, withCode(text)]);
   const last = view.history.at(-1);
-  const noQuorum = !hasQuorum(cluster) && "Needs a quorum";
+  const noQuorum = quorumBlocker(cluster);
   const noTarget =
     view.primary === EXTERNAL ? "The primary is external" : !cluster.members.some(isHealthyReplica) && "Needs a healthy replica";
   const actions = (
@@ -86,7 +86,7 @@ function Figures() {
         {sync.mode === "sync" ? `${sync.required_acks} of ${count(sync.members.length, "replica")}` : "no replica"}
       </Stat>
       <Stat title="Estimated failover time" value={paused ? "Paused" : duration(candidate?.estimated_failover_ms)}>
-        {paused ? "No automatic failover" : candidate ? "If the database server crashes" : "No estimate from any replica"}
+        {paused ? "No automatic failover" : candidate ? "If the database server crashes" : "No current estimate"}
       </Stat>
     </div>
   );

@@ -14,12 +14,11 @@ export function Switchover({ onClose }: { onClose: () => void }) {
   const [leader] = useState(primary?.name);
   const [targets] = useState(members.filter(({ role, standing }) => role === "replica" && !standing).map(({ name }) => name));
   const [target, setTarget] = useState(BEST);
-  const send = (to: string, dry_run: boolean) =>
-    post(source, "switchover", { leader, to: to === BEST ? undefined : to, dry_run });
+  const send = (to: string, dry_run?: true) => post(source, "switchover", { leader, to: to === BEST ? undefined : to, dry_run });
   const check = useMutation({ mutationFn: (to: string) => send(to, true) });
   const result = check.variables === target ? check : undefined;
   return (
-    <ConfirmDialog title="Switch over" needs="operate" run={() => send(target, false)} onClose={onClose}>
+    <ConfirmDialog title="Switch over" needs="operate" run={() => send(target)} onClose={onClose}>
       <p>A replica replaces {leader} as the primary. Client sessions are closed. No acknowledged write is lost.</p>
       <div className="row fields">
         <Select label="New primary" options={[BEST, ...targets]} value={target} onChange={setTarget} />
