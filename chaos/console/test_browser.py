@@ -1,0 +1,346 @@
+"""The web console in Chromium, on a real cluster. Screenshots go into $SCREENSHOTS if it is set."""
+
+import csv
+import json
+import os
+import re
+import shutil
+import subprocess
+import time
+from datetime import datetime, timedelta
+from pathlib import Path
+
+import pytest
+from commands import CHAOS, error_of, step, wait_for
+from fixtures import kill_member
+from playwright.sync_api import expect, sync_playwright
+
+AXE = CHAOS.parent / "agent/console/web/node_modules/axe-core/axe.min.js"
+FLAGS = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
+WIDE, NARROW = {"width": 1280, "height": 860}, {"width": 390, "height": 800}
+PATIENCE_MS = 120_000
+TARGET = "Recovery target (UTC)"
+MARKUP = "<img src=x><b>bold</b>"
+
+
+@pytest.fixture(scope="module")
+def console(cluster):
+    with subprocess.Popen(cluster.command_as("dba", "console", "--output=json"), stdout=subprocess.PIPE, text=True) as process:
+        text = ""
+        while "}" not in text and (line := process.stdout.readline()):
+            text += line
+        yield json.loads(text)
+        process.terminate()
+
+
+@pytest.fixture(scope="module")
+def browser():
+    chromium = shutil.which("chromium")
+    assert chromium and AXE.exists(), "install Chromium, and run `make console`"
+    expect.set_options(timeout=PATIENCE_MS)
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=chromium, args=FLAGS)
+
+
+@pytest.fixture
+def page(console, browser):
+    # Any use of local time would show in this zone.
+    with browser.new_context(viewport=WIDE, timezone_id="Asia/Kathmandu") as context:
+        page, errors = context.new_page(), []
+        page.set_default_timeout(PATIENCE_MS)
+        page.on("pageerror", lambda error: errors.append(error))
+        page.add_init_script("addEventListener('securitypolicyviolation', e => { throw Error('CSP: ' + e.violatedDirective) })")
+        page.goto(console["url"])
+        yield page
+        assert not errors
+
+
+def button(scope, name):
+    return scope.get_by_role("button", name=name, exact=True)
+
+
+def heading(page, name):
+    return page.get_by_role("heading", name=name, exact=True)
+
+
+def card(page, name):
+    return page.get_by_role("region", name=name, exact=True)
+
+
+def visit(page, name):
+    page.get_by_role("link", name=name).click()
+    expect(heading(page, name)).to_be_visible()
+    expect(page.get_by_text("Loading…")).to_have_count(0)
+
+
+def log_in(page, token):
+    page.get_by_label("API token").fill(token)
+    page.keyboard.press("Enter")
+
+
+def confirm(page, action):
+    dialog = page.get_by_role("dialog", name=action)
+    dialog.get_by_label("type the cluster's name").fill("sho")
+    expect(button(dialog, action)).to_be_disabled()
+    page.keyboard.type("p\n")
+    expect(dialog).to_be_hidden()
+
+
+def download(page, name):
+    with page.expect_download() as started:
+        button(page, name).click()
+    return list(csv.DictReader(started.value.path().read_text().splitlines()))
+
+
+def screenshot(page, name):
+    if directory := os.environ.get("SCREENSHOTS"):
+        # Hiding the caret would inject a style, against the CSP.
+        page.screenshot(path=Path(directory, f"{name}.png"), full_page=True, caret="initial")
+
+
+def check_screen(page, name):
+    """It is accessible in both themes, and fits a phone."""
+    if not page.evaluate("'axe' in window"):
+        page.evaluate(AXE.read_text())
+    for theme in ("dark", "light"):
+        page.emulate_media(color_scheme=theme)
+        screenshot(page, f"{name}-{theme}")
+        found = page.evaluate("axe.run({preload: false, resultTypes: ['violations']}).then(result => result.violations)")
+        assert not found, [(theme, node["html"], node["failureSummary"]) for each in found for node in each["nodes"]]
+    page.set_viewport_size(NARROW)
+    screenshot(page, f"{name}-narrow")
+    assert page.evaluate("document.documentElement.scrollWidth") <= NARROW["width"]
+    page.set_viewport_size(WIDE)
+
+
+def test_the_link_works_once_and_a_token_works(page, console, cluster):
+    page.goto(console["link"])
+    expect(page.get_by_role("banner")).to_contain_text("dba")
+    assert "code" not in page.url
+    page.reload()
+    button(page, "Log out").click()
+    page.goto("about:blank")
+    page.goto(console["link"])
+    expect(page.get_by_role("alert")).to_contain_text("works once")
+    check_screen(page, "login")
+    log_in(page, "wrong")
+    expect(page.get_by_role("alert")).to_contain_text("token is wrong")
+    log_in(page, cluster.tokens["on-call"])
+    expect(heading(page, "Healthy")).to_be_visible()
+
+
+def test_a_failover_is_shown_and_notified(page, cluster, receiver):
+    log_in(page, cluster.tokens["auditor"])
+    expect(heading(page, "Healthy")).to_be_visible()
+    old = cluster.primary()
+    # Playwright's own polling would add up to a second to the measurement.
+    page.evaluate("""() => {
+        const status = document.querySelector('header [role=status]')
+        new MutationObserver(() => window.changedAt ??= Date.now()).observe(status, {subtree: true, characterData: true})
+    }""")
+    killed = time.time()
+    kill_member(old)
+    expect(page.get_by_role("article", name=old.name)).to_contain_text("Unreachable")
+    step(f"the page showed the dead primary after {page.evaluate('changedAt') / 1000 - killed:.2f} s")
+    check_screen(page, "primary-down")
+    expect(page.get_by_role("article").filter(has_text=f"Failover from {old.name}")).to_contain_text("Completed")
+    event = receiver.wait_for("promotion", former=old.name)
+    step(f"the failover was notified after {event['received'] - killed:.1f} s")
+    old.start()
+    expect(heading(page, "Healthy")).to_be_visible()
+
+
+def test_switchover_and_maintenance_mode(page, cluster):
+    log_in(page, cluster.tokens["on-call"])
+    old = cluster.primary()
+    new = next(member for member in cluster.members if member is not old)
+    button(page, "Switch over…").click()
+    page.keyboard.press("Escape")
+    expect(button(page, "Switch over…")).to_be_focused()
+    page.keyboard.press("Enter")
+    page.get_by_label("New primary").select_option(new.name)
+    button(page, "Dry run").click()
+    expect(page.get_by_role("dialog")).to_contain_text("Dry run passed")
+    check_screen(page, "switchover")
+    assert cluster.primary() is old
+    confirm(page, "Switch over")
+    expect(page.get_by_role("article", name=new.name)).to_contain_text("Primary")
+    assert cluster.primary() is new
+    for action, status in (("Pause failover", "Maintenance mode"), ("Resume failover", "Healthy")):
+        button(page, action).click()
+        expect(heading(page, status)).to_be_visible()
+    page.mouse.move(0, 0)
+    check_screen(page, "overview")
+    visit(page, "Timeline")
+    expect(heading(page, f"Switchover from {old.name} to {new.name}")).to_be_visible()
+    check_screen(page, "timeline")
+
+
+def test_a_second_is_picked_by_pointer_or_keyboard(page, cluster):
+    log_in(page, cluster.tokens["dba"])
+    visit(page, "Backups")
+    page.get_by_role("slider").click()
+    picked = datetime.fromisoformat(page.get_by_label(TARGET).input_value())
+    page.keyboard.press("ArrowLeft")
+    expect(page.get_by_label(TARGET)).to_have_value(str(picked - timedelta(seconds=1)))
+    check_screen(page, "backups")
+    page.get_by_label(TARGET).fill("2026-02-30 10:00:00")
+    button(page, "Preview restore…").click()
+    expect(page.get_by_role("alert")).to_contain_text("valid UTC time")
+    button(page, "Back up now").click()
+    expect(page.get_by_text("Base backup requested")).to_be_visible()
+    cluster.wait_for_base(2)
+
+
+def test_a_dropped_table_is_restored_audited_and_undone(page, cluster):
+    cluster.db.sql("CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1), (2), (3)")
+    second = int(time.time()) + 2
+    target = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(second))
+    log_in(page, cluster.tokens["dba"])
+    visit(page, "Backups")
+    wait_for("the target to pass", lambda: time.time() > second + 1)
+    cluster.db.sql("DROP TABLE orders")
+    cluster.archived()
+    page.get_by_label(TARGET).fill(target)
+    button(page, "Preview restore…").click()
+    expect(page.get_by_role("dialog")).to_contain_text("Nothing was changed")
+    check_screen(page, "restore-preview")
+    confirm(page, "Restore")
+    expect(card(page, "Last restore")).to_be_visible()
+    screenshot(page, "restore-running")
+    expect(card(page, "Last restore")).to_contain_text("Completed")
+    check_screen(page, "restored")
+    cluster.wait_healthy()
+    assert cluster.db.lines("SELECT id FROM orders ORDER BY id") == ["1", "2", "3"]
+
+    visit(page, "Audit log")
+    check_screen(page, "audit")
+    page.get_by_label("Filter").fill(f"/restore {target}")
+    expect(page.locator("tbody tr").filter(has_not_text="dry_run")).to_contain_text(re.compile("dba.*accepted"))
+    assert any(row["actor"] == "dba" and "/restore" in row["event"] for row in download(page, "Download period as CSV"))
+
+    visit(page, "Backups")
+    button(page, "Undo…").click()
+    confirm(page, "Undo restore")
+    expect(card(page, "Last restore")).to_contain_text(re.compile("Completed.*before the last restore"))
+    cluster.wait_healthy()
+    assert "exist" in error_of(lambda: cluster.db.sql("SELECT id FROM orders"))
+    button(page, "Confirm…").click()
+    confirm(page, "Delete replaced data")
+    expect(button(page, "Preview restore…")).to_be_enabled()
+
+
+def test_connect_report_and_notifications(page, cluster, receiver):
+    log_in(page, cluster.tokens["on-call"])
+    visit(page, "Connect")
+    for member in cluster.members:
+        expect(card(page, "Read-write")).to_contain_text(f"127.0.0.1:{member.ports['read_write']}")
+    check_screen(page, "connect")
+    visit(page, "SLA report")
+    page.get_by_label("Restore time target").fill("5")
+    button(page, "Update").click()
+    expect(page.get_by_text("Target 5 min")).to_be_visible()
+    check_screen(page, "report")
+    assert download(page, "Download CSV")
+    page.emulate_media(media="print")
+    expect(page.get_by_role("button")).to_have_count(0)
+    screenshot(page, "report-print")
+    page.emulate_media(media="screen")
+    page.get_by_label("Month").select_option(index=2)
+    expect(page.get_by_text("did not exist")).to_be_visible()
+    screenshot(page, "report-empty")
+    visit(page, "Notifications")
+    for is_up, status in ((False, "Failing"), (True, "Delivered")):
+        receiver.is_up = is_up
+        button(page, "Send test message").click()
+        expect(card(page, "Test result").get_by_text(status, exact=True)).to_have_count(6)
+    check_screen(page, "notifications")
+
+
+def test_a_viewer_can_change_nothing(page, console, cluster):
+    with page.expect_response("**/api/session") as login:
+        log_in(page, cluster.tokens["auditor"])
+    for screen in ("Overview", "Backups", "Notifications"):
+        visit(page, screen)
+        for action in page.get_by_role("main").get_by_role("button").all():
+            expect(action).to_be_disabled()
+            expect(action).to_have_accessible_description(re.compile("Needs the (operate|admin) role"))
+    headers = {"Authorization": f"Bearer {login.value.json()['session']}"}
+    for path in ("pause", "switchover", "backups", "restore", "notifications/test"):
+        assert page.request.post(f"{console['url']}api/members/m1/{path}", headers=headers).status == 403
+
+
+@pytest.mark.parametrize("cause", ["session ended", "token revoked"])
+def test_an_expired_login_keeps_the_input(page, console, cluster, cause):
+    name = cause.replace(" ", "-")
+    with page.expect_response("**/api/session") as login:
+        log_in(page, cluster.token("create", name, "--role", "operate"))
+    button(page, "Switch over…").click()
+    page.get_by_label("type the cluster's name").fill("sh")
+    if cause == "token revoked":
+        cluster.token("revoke", name)
+        button(page, "Dry run").click()
+    else:
+        page.request.delete(f"{console['url']}api/session", headers={"Authorization": f"Bearer {login.value.json()['session']}"})
+    expect(heading(page, "Your login has expired")).to_be_visible()
+    check_screen(page, "expired")
+    log_in(page, cluster.tokens["dba"])
+    expect(heading(page, "Your login has expired")).to_be_hidden()
+    expect(page.get_by_label("type the cluster's name")).to_have_value("sh")
+
+
+def test_markup_stays_text(page, cluster):
+    assert error_of(lambda: cluster.ctl("switchover", "--yes", "--to", MARKUP))
+    log_in(page, cluster.tokens["auditor"])
+    visit(page, "Audit log")
+    expect(card(page, "Events")).to_contain_text(MARKUP)
+    expect(page.locator("main img")).to_have_count(0)
+
+
+def test_a_long_audit_log_and_no_backups(page, cluster):
+    entries = [{"member": "m1", "at_ms": n, "kind": "backup", "summary": f"event {n}"} for n in range(26)]
+    page.route("**/api/audit?*", lambda route: route.fulfill(json={"entries": entries, "missing": []}))
+    page.route("**/api/members/*/backups", lambda route: route.fulfill(status=404, json={"error": "no backups"}))
+    log_in(page, cluster.tokens["auditor"])
+    visit(page, "Audit log")
+    button(page, "Older").click()
+    expect(page.locator("tbody tr")).to_contain_text("event 0")
+    page.get_by_label("Kind").select_option("Alert")
+    expect(page.get_by_text("No events match")).to_be_visible()
+    visit(page, "Backups")
+    expect(page.get_by_text("takes no backups")).to_be_visible()
+    screenshot(page, "backups-empty")
+
+
+def test_bad_replies_cause_no_login_loop_retry_or_stale_health(page, cluster):
+    posts = []
+    page.route("**/api/members/m2/*", lambda route: route.fulfill(status=401, json={"error": "wrong token"}))
+    page.route("**/pause", lambda route: (posts.append(route), route.fulfill(status=504, json={"error": "timed out"})))
+    log_in(page, cluster.tokens["dba"])
+    expect(card(page, "Warnings")).to_contain_text("wrong token")
+    button(page, "Pause failover").click()
+    expect(page.get_by_role("alert")).to_contain_text("Outcome unknown")
+    hung = []
+    page.route("**/cluster", lambda route: hung.append(route))
+    expect(heading(page, "Status unknown")).to_be_visible()
+    check_screen(page, "stale")
+    expect(page.get_by_role("dialog")).to_have_count(0)
+    assert len(posts) == 1
+    page.unroute_all(behavior="ignoreErrors")
+
+
+def test_without_quorum_the_login_works_and_the_next_step_is_shown(page, cluster):
+    for member in cluster.members[:2]:
+        kill_member(member)
+    log_in(page, cluster.tokens["dba"])
+    expect(heading(page, "No quorum")).to_be_visible()
+    expect(card(page, "Safe next step")).to_contain_text("Start m1 and m2")
+    expect(card(page, "What each member knows")).to_contain_text("no Raft leader")
+    expect(button(page, "Switch over…")).to_be_disabled()
+    check_screen(page, "no-quorum")
+    visit(page, "Backups")
+    expect(page.get_by_text("Existing backups are listed once")).to_be_visible()
+    for screen in ("Backups", "Connect", "Notifications", "SLA report", "Audit log"):
+        visit(page, screen)
+        screenshot(page, f"no-quorum-{screen.split()[0].lower()}")
+    expect(page.get_by_text("The journal of m1 is missing")).to_be_visible()
