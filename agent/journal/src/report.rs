@@ -15,6 +15,8 @@ use crate::{Entry, Event, Restore};
 const SLACK_MS: u64 = 1000;
 /// Evidence for the present arrives this much later.
 const PENDING_MS: u64 = 3000;
+/// After a failover, commits may wait this long for a replica.
+const RECOVERY_MS: u64 = 60_000;
 /// A new cluster may take this long to accept its first write.
 const BOOTSTRAP_MS: u64 = 600_000;
 
@@ -197,17 +199,18 @@ fn outage(entries: &[Entry], gap: &Range<u64>) -> Outage {
 }
 
 fn cause(entry: &Entry, gap: &Range<u64>) -> Option<Cause> {
-    // A planned operation excuses only a gap that began during it.
-    let explains = |duration_ms: u64| entry.at_ms.saturating_sub(duration_ms + PENDING_MS) <= gap.start;
+    // An operation explains only a gap of about its own length, and not weeks without a journal.
+    let explains =
+        |duration_ms: u64| [gap.start, gap.end].iter().all(|edge| edge.abs_diff(entry.at_ms) <= duration_ms + PENDING_MS);
     match &entry.event {
-        Event::Promotion(promotion) => match promotion.reason {
-            AppointReason::Bootstrap => None,
-            AppointReason::Switchover => {
-                let duration_ms = promotion.phases_ms.values().sum::<f64>() as u64;
-                (explains(duration_ms) && gap.end <= entry.at_ms + duration_ms + PENDING_MS).then_some(Cause::Switchover)
+        Event::Promotion(promotion) => {
+            let duration_ms = promotion.phases_ms.values().sum::<f64>() as u64;
+            match promotion.reason {
+                AppointReason::Bootstrap => None,
+                AppointReason::Switchover => explains(duration_ms).then_some(Cause::Switchover),
+                _ => explains(duration_ms + RECOVERY_MS).then_some(Cause::Failover),
             }
-            _ => Some(Cause::Failover),
-        },
+        }
         Event::Restore(restore) if !restore.drill && explains(restore.duration_ms) => Some(Cause::Restore),
         Event::Alert(alert) if alert.firing && alert.condition == Condition::NoQuorum => Some(Cause::NoQuorum),
         Event::Alert(alert) if alert.firing && alert.condition == Condition::NotWritable => Some(Cause::NotWritable),

@@ -45,9 +45,16 @@ pub struct Uptime {
     /// The current epoch, and when it was first seen. Earlier moments belong to the former primary.
     epoch: Option<(Epoch, u64)>,
     stalled: Duration,
+    is_overdue: bool,
 }
 
 impl Uptime {
+    /// Whether the last writable moment is older than the tolerance. A new epoch alone, which ends the span, is not that.
+    #[must_use]
+    pub fn is_overdue(&self) -> bool {
+        self.is_overdue
+    }
+
     /// The span that has not been recorded yet.
     #[must_use]
     pub fn open(&self) -> Option<Span> {
@@ -59,7 +66,8 @@ impl Uptime {
         let Observation { now_ms, writable_ms, epoch, direct, stalled, tolerance_ms } = seen;
         let since_ms = self.epoch.filter(|(known, _)| *known == epoch).map_or(now_ms, |(_, since_ms)| since_ms.min(now_ms));
         self.epoch = Some((epoch, since_ms));
-        if writable_ms < since_ms || now_ms.saturating_sub(writable_ms) > tolerance_ms {
+        self.is_overdue = now_ms.saturating_sub(writable_ms) > tolerance_ms;
+        if writable_ms < since_ms || self.is_overdue {
             return self.open.take();
         }
         let has_stalled = std::mem::replace(&mut self.stalled, stalled) != stalled;

@@ -53,6 +53,7 @@ pub struct Watch {
     backup_due_ms: Option<u64>,
     backup_ms: u64,
     drill_ms: u64,
+    restore_ms: u64,
     /// The ID and start of the running restore.
     restore: Option<(String, u64)>,
 }
@@ -139,11 +140,16 @@ impl Watch {
 
     fn restore(&mut self, now_ms: u64, restore: &RestoreStatus) -> Option<(u64, Event)> {
         let started_ms = self.restore.take().filter(|(id, _)| *id == restore.id).map(|(_, started_ms)| started_ms);
-        if !restore.over && restore.upgrade.is_none() {
+        if !restore.over {
             self.restore = Some((restore.id.clone(), started_ms.unwrap_or(now_ms)));
             return None;
         }
-        let duration_ms = restore.ended_ms.saturating_sub(started_ms?);
+        let is_new = std::mem::replace(&mut self.restore_ms, restore.ended_ms) != restore.ended_ms;
+        if !is_new || restore.upgrade.is_some() || Some(restore.ended_ms) < self.started_ms {
+            return None;
+        }
+        // Without a start, it began and ended between two steps.
+        let duration_ms = started_ms.map_or(0, |started_ms| restore.ended_ms.saturating_sub(started_ms));
         let (target, error) = (restore.wish.clone(), restore.error.clone());
         Some((restore.ended_ms, Event::Restore(Restore { drill: false, target, duration_ms, error })))
     }

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use regent_core::backup::{BackupStatus, BaseStatus};
+use regent_core::backup::{BackupStatus, BaseStatus, RestoreStatus};
 use regent_core::state::{AppointReason, HistoryEntry, Outcome, SyncMode};
 use regent_core::view::{CertificateView, ClusterView, MemberView, SyncView, VolumeView};
 use regent_core::{Epoch, MemberId};
@@ -162,6 +162,32 @@ fn a_backup_of_a_lagging_replica_counts_when_it_was_taken() {
     let bases = vec![BaseStatus { id: "19700101T000105Z-00c0ffee".to_owned(), at_ms: 58_000, ..BaseStatus::default() }];
     let (member, cluster, backups) = (MemberView::default(), cluster(), BackupStatus { bases, ..BackupStatus::default() });
     assert_eq!(Watch::default().step(Status { backups: Some(&backups), ..status(&member, &cluster) })[0].0, 65_000);
+}
+
+#[test]
+fn a_restore_that_fails_at_once_is_recorded_once() {
+    let (mut watch, member, cluster) = (Watch::default(), MemberView::default(), cluster());
+    let failed = RestoreStatus { over: true, ended_ms: 5, ..RestoreStatus::default() };
+    let counts =
+        [None, Some(&failed), Some(&failed)].map(|restore| watch.step(Status { restore, ..status(&member, &cluster) }).len());
+    assert_eq!(counts, [0, 1, 0]);
+}
+
+#[test]
+fn a_short_restore_does_not_make_a_long_outage_planned() {
+    let restore = Restore { drill: false, target: String::new(), duration_ms: 2000, error: String::new() };
+    assert_eq!(report(vec![writable(0, 10, 1, true), (11_000, Event::Restore(restore))]).planned_downtime_ms, 0);
+}
+
+#[test]
+fn a_new_epoch_alone_is_no_write_outage() {
+    let mut uptime = Uptime::default();
+    let overdue = [(0, 1), (9, 2), (11, 2)].map(|(now_ms, epoch)| {
+        let (epoch, stalled) = (Epoch(epoch), Duration::ZERO);
+        uptime.observe(Observation { now_ms, writable_ms: 0, epoch, direct: false, stalled, tolerance_ms: 10 });
+        uptime.is_overdue()
+    });
+    assert_eq!(overdue, [false, false, true]);
 }
 
 #[test]

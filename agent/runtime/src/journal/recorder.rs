@@ -113,13 +113,15 @@ impl Recorder {
         let snapshot = Arc::clone(&shared.snapshot.read().unwrap_or_else(PoisonError::into_inner));
         let state = Arc::clone(&shared.consensus().state().borrow().state);
         let schedule = self.schedule.as_ref().filter(|_| !state.stands_by());
+        // The event loop takes this lock, so it is released before any file is read.
+        let writable = !lock(&self.journal.uptime).is_overdue();
         self.checkpoint.watch.step(Status {
             now_ms,
             member: &snapshot.0,
             cluster: &snapshot.1,
             history: &state.history.iter().collect::<Vec<_>>(),
             cut_off: shared.cut_off.load(Ordering::Relaxed),
-            writable: self.journal.open_span().is_some(),
+            writable,
             backups: backup.and_then(|_| backup_status::read(&shared.exchange)).as_ref(),
             archive_interval_ms: backup.map_or(0, |backup| backup.interval_s * 1000),
             restore: restore::told(&shared.home, &shared.exchange).as_ref(),
