@@ -482,7 +482,7 @@ mod tests {
     /// Collects the `regentctl` command lines in the help of a command and its subcommands, including those in pipelines.
     fn examples(command: &mut clap::Command) -> Vec<String> {
         let help = command.render_long_help().to_string();
-        let lines = help.lines().flat_map(|line| line.split(" | ")).map(str::trim);
+        let lines = help.lines().flat_map(|line| line.split(" | ")).flat_map(|line| line.split(" > ")).map(str::trim);
         let mut found: Vec<String> = lines.filter(|line| line.starts_with("regentctl ")).map(str::to_owned).collect();
         found.extend(command.get_subcommands_mut().flat_map(examples));
         found

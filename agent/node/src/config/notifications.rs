@@ -42,7 +42,10 @@ pub enum NotificationFormat {
 impl NotificationTarget {
     /// Reads the URL. An error never quotes it.
     pub fn url(&self) -> Result<Url, String> {
-        let url = Url::parse(&read(&self.url_file)?).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+        let text = read(&self.url_file)?;
+        // The parser would join two lines into one URL.
+        let url =
+            Url::parse(&text).ok().filter(|url| matches!(url.scheme(), "http" | "https") && !text.contains(char::is_whitespace));
         url.ok_or_else(|| format!("{} must hold one http:// or https:// URL", self.url_file.display()))
     }
 
@@ -74,4 +77,20 @@ pub(super) fn check(targets: &[NotificationTarget]) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_file_holds_exactly_one_url() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let (name, format, url_file) = (String::new(), NotificationFormat::Slack, file.path().to_owned());
+        let target = NotificationTarget { name, format, url_file, secret_file: None, ca_file: None };
+        for (text, is_valid) in [("\u{feff}https://a/x\r\n", true), ("https://a/x\nhttps://b/y\n", false), ("file:///x", false)] {
+            std::fs::write(file.path(), text).unwrap();
+            assert_eq!(target.url().is_ok(), is_valid, "{text}");
+        }
+    }
 }
