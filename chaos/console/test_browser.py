@@ -1,25 +1,17 @@
-"""The web console in Chromium, on a real cluster. Screenshots go into $SCREENSHOTS if it is set."""
+"""The web console in Chromium, on a real cluster."""
 
-import csv
 import json
-import os
 import re
-import shutil
 import subprocess
 import time
 from datetime import datetime, timedelta
-from pathlib import Path
 
 import pytest
-from commands import CHAOS, error_of, step, wait_for
+from browser import TARGET, button, card, check_screen, chromium, confirm, download, heading, log_in, open_page, screenshot, visit, watch_status
+from commands import error_of, step, wait_for
 from fixtures import kill_member
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import expect
 
-AXE = CHAOS.parent / "agent/console/web/node_modules/axe-core/axe.min.js"
-FLAGS = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
-WIDE, NARROW = {"width": 1280, "height": 860}, {"width": 390, "height": 800}
-PATIENCE_MS = 120_000
-TARGET = "Recovery target (UTC)"
 MARKUP = "<img src=x><b>bold</b>"
 
 
@@ -35,82 +27,14 @@ def console(cluster):
 
 @pytest.fixture(scope="module")
 def browser():
-    chromium = shutil.which("chromium")
-    assert chromium and AXE.exists(), "install Chromium, and run `make console`"
-    expect.set_options(timeout=PATIENCE_MS)
-    with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=chromium, args=FLAGS)
+    with chromium() as browser:
+        yield browser
 
 
 @pytest.fixture
 def page(console, browser):
-    # Any use of local time would show in this zone.
-    with browser.new_context(viewport=WIDE, timezone_id="Asia/Kathmandu") as context:
-        page, errors = context.new_page(), []
-        page.set_default_timeout(PATIENCE_MS)
-        page.on("pageerror", lambda error: errors.append(error))
-        page.add_init_script("addEventListener('securitypolicyviolation', e => { throw Error('CSP: ' + e.violatedDirective) })")
-        page.goto(console["url"])
+    with open_page(browser, console["url"]) as page:
         yield page
-        assert not errors
-
-
-def button(scope, name):
-    return scope.get_by_role("button", name=name, exact=True)
-
-
-def heading(page, name):
-    return page.get_by_role("heading", name=name, exact=True)
-
-
-def card(page, name):
-    return page.get_by_role("region", name=name, exact=True)
-
-
-def visit(page, name):
-    page.get_by_role("link", name=name).click()
-    expect(heading(page, name)).to_be_visible()
-    expect(page.get_by_text("Loading…")).to_have_count(0)
-
-
-def log_in(page, token):
-    page.get_by_label("API token").fill(token)
-    page.keyboard.press("Enter")
-
-
-def confirm(page, action):
-    dialog = page.get_by_role("dialog", name=action)
-    dialog.get_by_label("type the cluster's name").fill("sho")
-    expect(button(dialog, action)).to_be_disabled()
-    page.keyboard.type("p\n")
-    expect(dialog).to_be_hidden()
-
-
-def download(page, name):
-    with page.expect_download() as started:
-        button(page, name).click()
-    return list(csv.DictReader(started.value.path().read_text().splitlines()))
-
-
-def screenshot(page, name):
-    if directory := os.environ.get("SCREENSHOTS"):
-        # Hiding the caret would inject a style, against the CSP.
-        page.screenshot(path=Path(directory, f"{name}.png"), full_page=True, caret="initial")
-
-
-def check_screen(page, name):
-    """It is accessible in both themes, and fits a phone."""
-    if not page.evaluate("'axe' in window"):
-        page.evaluate(AXE.read_text())
-    for theme in ("dark", "light"):
-        page.emulate_media(color_scheme=theme)
-        screenshot(page, f"{name}-{theme}")
-        found = page.evaluate("axe.run({preload: false, resultTypes: ['violations']}).then(result => result.violations)")
-        assert not found, [(theme, node["html"], node["failureSummary"]) for each in found for node in each["nodes"]]
-    page.set_viewport_size(NARROW)
-    screenshot(page, f"{name}-narrow")
-    assert page.evaluate("document.documentElement.scrollWidth") <= NARROW["width"]
-    page.set_viewport_size(WIDE)
 
 
 def test_the_link_works_once_and_a_token_works(page, console, cluster):
@@ -133,15 +57,11 @@ def test_a_failover_is_shown_and_notified(page, cluster, receiver):
     log_in(page, cluster.tokens["auditor"])
     expect(heading(page, "Healthy")).to_be_visible()
     old = cluster.primary()
-    # Playwright's own polling would add up to a second to the measurement.
-    page.evaluate("""() => {
-        const status = document.querySelector('header [role=status]')
-        new MutationObserver(() => window.changedAt ??= Date.now()).observe(status, {subtree: true, characterData: true})
-    }""")
+    changed_at = watch_status(page)
     killed = time.time()
     kill_member(old)
     expect(page.get_by_role("article", name=old.name)).to_contain_text("Unreachable")
-    step(f"the page showed the dead primary after {page.evaluate('changedAt') / 1000 - killed:.2f} s")
+    step(f"the page showed the dead primary after {changed_at() - killed:.2f} s")
     check_screen(page, "primary-down")
     expect(page.get_by_role("article").filter(has_text=f"Failover from {old.name}")).to_contain_text("Completed")
     event = receiver.wait_for("promotion", former=old.name)
