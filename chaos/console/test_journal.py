@@ -13,6 +13,7 @@ from workload import Writer, writing
 
 OPERATE = ["switchover", "pause", "resume", "backups", "verify", "notifications/test"]
 ADMIN = ["switchover?take_over", "failover", "restore", "recover", "reinitialize", "passwords", "hand-over", "take-back", "cut"]
+ADMIN += ["journal"]
 
 
 def status(cluster, token, method, path, body="{}"):

@@ -9,6 +9,11 @@ use std::str::FromStr;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
+/// The query parameter by which an admin names the user that it acts for. It changes the audit log, and no right.
+pub const ON_BEHALF_OF: &str = "on_behalf_of";
+/// The query parameter with that user's address.
+pub const CLIENT_ADDRESS: &str = "client_address";
+
 const NAME_MAX: usize = 64;
 
 /// What a caller may do. Each role includes the ones before it.
@@ -38,6 +43,32 @@ pub struct NamedToken {
     /// Whose token it is.
     pub identity: Identity,
     sha256: String,
+}
+
+impl Role {
+    /// The least role that may read `path` of the agent's API. A server's log can quote statements with their data.
+    #[must_use]
+    pub fn to_read(path: &str) -> Self {
+        if path == "/logs" { Self::Admin } else { Self::View }
+    }
+
+    /// The least role for a change. Whatever can discard data, or is not listed, needs `admin`.
+    #[must_use]
+    pub fn to_change(path: &str, take_over: bool) -> Self {
+        match path {
+            "/switchover" if !take_over => Self::Operate,
+            "/pause" | "/resume" | "/backups" | "/verify" | "/notifications/test" => Self::Operate,
+            _ => Self::Admin,
+        }
+    }
+}
+
+impl Identity {
+    /// Fails with the reason unless the caller has the role `needed`.
+    pub fn require(&self, needed: Role) -> Result<(), String> {
+        let Self { name, role } = self;
+        if *role < needed { Err(format!("{name} has the role {role}, and this request needs {needed}")) } else { Ok(()) }
+    }
 }
 
 impl NamedToken {

@@ -4,6 +4,7 @@ use std::hash::{BuildHasher as _, RandomState};
 
 use http_body_util::BodyExt as _;
 use hyper::http::request::Parts;
+use regent_access::{CLIENT_ADDRESS, Identity, ON_BEHALF_OF, Role};
 use regent_core::replies::ErrorReply;
 use regent_journal::Request;
 use serde_json::{Value, json};
@@ -13,6 +14,7 @@ use crate::body::Reply;
 use crate::query::{Query, flag};
 
 const PATH_MAX: usize = 100;
+const NAME_MAX: usize = 256;
 const TEXT_MAX: usize = 1000;
 
 /// What is known before the caller has authenticated. Only known flags of the query are kept, because it may hold a token.
@@ -25,6 +27,34 @@ pub(crate) fn begin(head: &Parts, query: &Query, peer: &Peer) -> Request {
         action: format!("{} {}{flags}", head.method, shorten(head.uri.path(), PATH_MAX)),
         ..Request::default()
     }
+}
+
+/// Adds the caller, or the user that an admin acts for.
+pub(crate) fn add_caller(request: &mut Request, caller: &Identity, query: &Query) {
+    request.actor = Some(caller.name.clone());
+    if let Some(user) = query.get(ON_BEHALF_OF).filter(|_| caller.role == Role::Admin) {
+        request.address = via(query.get(CLIENT_ADDRESS).map_or("", String::as_str), request);
+        request.actor = Some(shorten(user, NAME_MAX));
+    }
+}
+
+/// A request that another component handled. Its ID cannot equal that of one of the agent's own entries.
+pub(crate) fn reported(request: &Request, reporter: &Request) -> Request {
+    Request {
+        id: format!("reported-{}", shorten(&request.id, PATH_MAX)),
+        actor: request.actor.as_ref().map(|actor| shorten(actor, NAME_MAX)),
+        address: via(&request.address, reporter),
+        action: shorten(&request.action, PATH_MAX),
+        parameters: shorten(&request.parameters, TEXT_MAX),
+        status: request.status,
+        error: shorten(&request.error, TEXT_MAX),
+    }
+}
+
+/// The agent cannot verify a user that an admin names, so the entry also says who that admin is.
+fn via(address: &str, admin: &Request) -> String {
+    let name = admin.actor.as_deref().unwrap_or_default();
+    format!("{} via {name} at {}", shorten(address, PATH_MAX), admin.address).trim_start().to_owned()
 }
 
 /// Adds an authorized caller's body. It is normalized, so padding cannot push a parameter out of the record.
@@ -49,4 +79,19 @@ pub(crate) async fn end(request: Request, path: &str, reply: &Reply) -> Request 
 
 fn shorten(text: &str, most: usize) -> String {
     text.char_indices().nth(most).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_admin_can_act_for_a_user_and_stays_on_record() {
+        let query = crate::query::parse(Some("on_behalf_of=dba&client_address=10.0.0.1"));
+        for (role, actor, address) in [(Role::Operate, "ci", "::1"), (Role::Admin, "dba", "10.0.0.1 via ci at ::1")] {
+            let mut request = Request { address: "::1".to_owned(), ..Request::default() };
+            add_caller(&mut request, &Identity { name: "ci".to_owned(), role }, &query);
+            assert_eq!((request.actor.as_deref(), request.address.as_str()), (Some(actor), address));
+        }
+    }
 }

@@ -107,15 +107,6 @@ impl Guard {
     }
 }
 
-/// The least role for a change. Whatever can discard data, or is not listed, needs `admin`.
-pub(crate) fn role_for_change(path: &str, take_over: bool) -> Role {
-    match path {
-        "/switchover" if !take_over => Role::Operate,
-        "/pause" | "/resume" | "/backups" | "/verify" | "/notifications/test" => Role::Operate,
-        _ => Role::Admin,
-    }
-}
-
 /// One on each line: while a token is changed, the old one is good beside the new one.
 async fn read(file: &Path) -> Result<Vec<String>, String> {
     let text = tokio::fs::read_to_string(file)

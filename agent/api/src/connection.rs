@@ -25,7 +25,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::auth::Peer;
 use crate::certificates::Certificates;
-use crate::handler::Handler;
+use crate::handler::{Handler, is_public};
 use crate::server::ApiOptions;
 
 /// First byte of a TLS connection: a record of the handshake.
@@ -137,7 +137,8 @@ async fn converse<S>(
     let place = Arc::new(place);
     let own = Arc::clone(&place);
     let service = service_fn(move |request: Request<Incoming>| {
-        let valid = shown.as_ref().filter(|shown| shown.tls.may_change(&shown.chain));
+        let is_private = !is_public(request.method(), request.uri().path());
+        let valid = shown.as_ref().filter(|shown| is_private && shown.tls.may_change(&shown.chain));
         let peer = Peer { certificate: valid.map(|shown| shown.tls.holder(&shown.chain)), ..peer.clone() };
         let (handler, place) = (Arc::clone(&handler), Arc::clone(&own));
         async move {

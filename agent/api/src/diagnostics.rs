@@ -13,8 +13,8 @@ use crate::query::Query;
 /// The agent's journal and other private data.
 #[async_trait]
 pub trait Diagnostics: Send + Sync {
-    /// Adds a request to the journal. It must not block.
-    fn record(&self, request: Request);
+    /// Adds a request to the journal, by default at the present time. It must not block.
+    fn record(&self, request: Request, at_ms: Option<u64>);
 
     /// Answers a caller who has the role `view`.
     async fn read(&self, topic: Topic) -> Result<Value, ActError>;

@@ -90,6 +90,7 @@ impl Handler {
         }
         let (methods, private): (_, &[Method]) = match path {
             "/config" => ("GET, HEAD, PATCH, PUT", &[Method::PATCH, Method::PUT]),
+            "/journal" => ("GET, POST", &[Method::GET, Method::POST]),
             "/log-level" => ("PUT", &[Method::PUT]),
             "/backups" | "/restore" => ("GET, HEAD, POST", &[Method::POST]),
             "/switchover"
@@ -239,6 +240,11 @@ impl Handler {
     async fn run(&self, action: Action) -> Reply {
         result_reply(self.backend.act(action).await)
     }
+}
+
+/// Whether the reply is the same for every caller.
+pub(crate) fn is_public(method: &Method, path: &str) -> bool {
+    Check::of(path).is_some() || (method == Method::GET && READABLE.contains(&path))
 }
 
 fn result_reply(result: Result<Value, ActError>) -> Reply {

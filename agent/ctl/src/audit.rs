@@ -8,13 +8,14 @@ use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan as _};
 use regent_journal::Entry;
+use regent_journal::cluster::{Journals, Missing};
 use regent_journal::export::{self, AUDIT_COLUMNS, REPORT_COLUMNS};
 use regent_journal::report::Targets;
 
 use crate::args::{Output, duration};
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::journal::{Journals, Missing, agents, now_ms};
+use crate::journal::{agents, collect, now_ms};
 use crate::tables;
 
 #[derive(Debug, clap::Args)]
@@ -72,7 +73,7 @@ impl Selection {
     }
 
     async fn collect(&self, client: &Client, from_ms: u64) -> Result<Journals, Failure> {
-        let live = async { Journals::collect(client, &agents(&client.cluster().await?), from_ms).await };
+        let live = async { collect(client, &agents(&client.cluster().await?), from_ms).await };
         let Some(file) = &self.archive else { return live.await };
         let archived = read_archive(file)
             .map_err(|error| Failure::Usage(format!("cannot read the journal in {}: {error}", file.display())))?;

@@ -79,6 +79,16 @@ pub struct Request {
     pub error: String,
 }
 
+/// The body of `POST /journal`: a request that did not reach an agent, such as a change of a Kubernetes object.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reported {
+    /// When it was made.
+    pub at_ms: u64,
+    /// Readers show it once, however often it is reported.
+    #[serde(flatten)]
+    pub request: Request,
+}
+
 /// A finished entry of the failover history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Promotion {
@@ -161,8 +171,18 @@ impl Event {
 }
 
 impl Request {
+    /// Other paths ignore `dry_run` in the body.
+    fn is_dry_run(&self) -> bool {
+        let (request, flags) = self.action.split_once('?').unwrap_or((&self.action, ""));
+        let reads_body =
+            ["/switchover", "/failover", "/hand-over", "/restore", "/recover"].iter().any(|path| request.ends_with(path));
+        let body = serde_json::from_str::<serde_json::Value>(&self.parameters).unwrap_or_default();
+        flags.contains("dry_run") || (reads_body && body["dry_run"] == true)
+    }
+
     fn summary(&self) -> String {
         let result = match self.status {
+            Some(200..=299) if self.is_dry_run() => "dry run, nothing changed".to_owned(),
             Some(200..=299) => "accepted".to_owned(),
             None | Some(504) => "outcome unknown".to_owned(),
             Some(status) => format!("refused ({status}): {}", self.error),
@@ -197,7 +217,9 @@ impl Entry {
     fn identity(&self) -> String {
         let Self { member, seq, at_ms, .. } = self;
         match &self.event {
-            Event::Request(request) => format!("request {member} {}", request.id),
+            Event::Request(Request { id, actor, action, parameters, .. }) => {
+                format!("request {id} {actor:?} {action} {parameters}")
+            }
             Event::Promotion(promotion) => format!("promotion {} {at_ms}", promotion.epoch),
             Event::BackupDue { .. } => format!("due {at_ms}"),
             Event::Backup { id } => format!("backup {id}"),

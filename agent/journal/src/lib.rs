@@ -9,6 +9,7 @@
 //! Each member writes its own journal without Raft, so it can record a loss of quorum. Only [`store`] does I/O.
 
 pub mod alerts;
+pub mod cluster;
 mod entry;
 pub mod export;
 pub mod report;
@@ -17,4 +18,4 @@ pub mod throttle;
 pub mod uptime;
 pub mod watch;
 
-pub use entry::{Entry, Event, Page, Promotion, Request, Restore, merge};
+pub use entry::{Entry, Event, Page, Promotion, Reported, Request, Restore, merge};

@@ -29,6 +29,7 @@ impl Store {
     /// Never fails, because an agent must run without its journal. [`Self::flush`] reports what is wrong.
     #[must_use]
     pub fn open(directory: &Path, member: &str) -> Self {
+        let _retried_by_flush = create_directory(directory);
         let (directory, member) = (directory.to_owned(), member.to_owned());
         let mut store = Self { directory, member, last_seq: 0, backlog: VecDeque::new(), dropped: 0 };
         if let Some(first) = store.segments().unwrap_or_default().pop() {
@@ -101,7 +102,7 @@ impl Store {
                 return Ok(file);
             }
         } else if !self.directory.exists() {
-            DirBuilder::new().mode(0o700).create(&self.directory)?;
+            create_directory(&self.directory)?;
         }
         segments.iter().rev().skip(SEGMENTS_MAX - 1).try_for_each(|old| fs::remove_file(self.path(*old)))?;
         let file = File::options().append(true).create_new(true).open(self.path(seq))?;
@@ -130,4 +131,8 @@ impl Store {
     fn path(&self, segment: u64) -> PathBuf {
         self.directory.join(format!("{segment}.jsonl"))
     }
+}
+
+fn create_directory(directory: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).create(directory)
 }

@@ -69,13 +69,13 @@ impl Journal {
         Ok(journal)
     }
 
-    pub(crate) fn record_request(&self, request: Request) {
+    pub(crate) fn record_request(&self, request: Request, at_ms: Option<u64>) {
         let is_refusal = request.actor.is_none() || request.status == Some(403);
         let throttle = &self.refusals[usize::from(request.actor.is_some())];
         if is_refusal && !lock(throttle).admits(self.started.elapsed().as_secs() * 1000) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         } else {
-            self.record(clock::wall_ms(), Event::Request(request));
+            self.record(at_ms.unwrap_or_else(clock::wall_ms), Event::Request(request));
         }
     }
 

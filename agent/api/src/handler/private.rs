@@ -3,12 +3,12 @@
 use hyper::body::{Body, Bytes};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use regent_access::Identity;
-use regent_journal::Request;
+use regent_access::{Identity, Role};
+use regent_journal::{Reported, Request};
 use serde_json::{Value, json};
 
 use super::{Handler, result_reply};
-use crate::auth::{Denied, Peer, role_for_change};
+use crate::auth::{Denied, Peer};
 use crate::body::{Reply, error_reply, read};
 use crate::diagnostics::{Diagnostics, Topic};
 use crate::query::{Query, flag};
@@ -22,20 +22,21 @@ impl Handler {
     {
         let (mut record, exposed) = (audit::begin(head, query, &peer), peer.exposed);
         let caller = self.guard.check(peer, &head.headers).await;
-        if let (Ok(caller), &Method::GET) = (&caller, &head.method) {
-            return result_reply(self.read_private(caller, path, query).await);
+        if let Ok(caller) = &caller {
+            audit::add_caller(&mut record, caller, query);
         }
-        record.actor = caller.as_ref().ok().map(|caller| caller.name.clone());
-        let reply = match caller.and_then(|caller| authorize(caller, path, query, exposed)) {
+        let reply = match caller.and_then(|caller| authorize(caller, &head.method, path, query, exposed)) {
             Err((status, why)) => error_reply(status, &why),
-            Ok(caller) => match read(body).await {
+            Ok(caller) if head.method == Method::GET => return result_reply(self.read_private(&caller, path, query).await),
+            Ok(_) => match read(body).await {
                 Err(reply) => *reply,
+                Ok(body) if path == "/journal" => return result_reply(self.record_reported(&record, &body)),
                 Ok(body) => {
                     audit::add_parameters(&mut record, path, &body);
                     // If the caller hangs up or the agent dies, this entry is all that remains.
                     self.record(record.clone());
                     match path {
-                        "/notifications/test" => result_reply(self.test_notifications(&caller, path, query).await),
+                        "/notifications/test" => result_reply(self.test_notifications(&record, path, query).await),
                         _ => self.change(&head.method, path, &body, query).await,
                     }
                 }
@@ -52,11 +53,17 @@ impl Handler {
         }
     }
 
-    async fn test_notifications(&self, caller: &Identity, path: &str, query: &Query) -> Result<Value, ActError> {
+    async fn test_notifications(&self, record: &Request, path: &str, query: &Query) -> Result<Value, ActError> {
         if flag(query, "dry_run") {
             return Err(act::no_dry_run(path));
         }
-        self.diagnostics()?.test_notifications(&caller.name).await
+        self.diagnostics()?.test_notifications(record.actor.as_deref().unwrap_or_default()).await
+    }
+
+    fn record_reported(&self, reporter: &Request, body: &[u8]) -> Result<Value, ActError> {
+        let Reported { at_ms, request } = serde_json::from_slice(body).map_err(|error| ActError::Invalid(error.to_string()))?;
+        self.diagnostics()?.record(audit::reported(&request, reporter), Some(at_ms));
+        Ok(json!({}))
     }
 
     fn diagnostics(&self) -> Result<&dyn Diagnostics, ActError> {
@@ -65,19 +72,14 @@ impl Handler {
 
     fn record(&self, request: Request) {
         if let Some(diagnostics) = &self.diagnostics {
-            diagnostics.record(request);
+            diagnostics.record(request, None);
         }
     }
 }
 
-fn authorize(caller: Identity, path: &str, query: &Query, exposed: bool) -> Result<Identity, Denied> {
-    let needed = role_for_change(path, flag(query, "take_over"));
-    if caller.role < needed {
-        return Err((
-            StatusCode::FORBIDDEN,
-            format!("{} has the role {}, and this request needs {needed}", caller.name, caller.role),
-        ));
-    }
+fn authorize(caller: Identity, method: &Method, path: &str, query: &Query, exposed: bool) -> Result<Identity, Denied> {
+    let needed = if method == Method::GET { Role::to_read(path) } else { Role::to_change(path, flag(query, "take_over")) };
+    caller.require(needed).map_err(|why| (StatusCode::FORBIDDEN, why))?;
     if path == "/passwords" && exposed {
         return Err((StatusCode::FORBIDDEN, "passwords are accepted only over TLS: use https://".to_owned()));
     }

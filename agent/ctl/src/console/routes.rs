@@ -1,6 +1,5 @@
 //! The HTTP interface between the console's page and `regentctl`. It is private to the two.
 
-use std::str::FromStr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -12,8 +11,7 @@ use hyper::http::uri::Authority;
 use hyper::{HeaderMap, Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
 use regent_core::replies::ErrorReply;
-use regent_journal::export::{AUDIT_COLUMNS, REPORT_COLUMNS, csv};
-use regent_journal::report::Targets;
+use regent_journal::cluster::Query;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -21,11 +19,10 @@ use super::gateway::Gateway;
 use super::sessions::{Session, Sessions};
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::journal::{Journals, now_ms};
+use crate::journal::{collect, now_ms};
 
 const BODY_MAX: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-const CSV: &str = "text/csv; charset=utf-8";
 
 type Reply = Response<Full<Bytes>>;
 
@@ -75,6 +72,7 @@ impl Console {
             head.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer ")).unwrap_or_default();
         let session = self.sessions().find(id).ok_or_else(|| Failure::Denied("the login has expired".to_owned()));
         let value = match (head.method.as_str(), &path[..]) {
+            ("GET", ["api", "mode"]) => json!({ "kubernetes": false, "oidc": false }),
             ("POST", ["api", "session"]) => self.log_in(&body).await?,
             ("GET", ["api", "session"]) => json!(session?.identity),
             ("DELETE", ["api", "session"]) => {
@@ -113,25 +111,10 @@ impl Console {
     }
 
     async fn read_journals(&self, session: &Session, head: &Parts, page: &str) -> Result<Reply, Failure> {
-        let period = parameter(head, "from_ms", 0)?..parameter(head, "to_ms", u64::MAX)?;
-        let (as_csv, asked_ms, default) = (parameter(head, "csv", false)?, now_ms(), Targets::default());
-        let journals = Journals::collect(&session.client, &self.gateway.agents(), period.start).await?;
-        if page == "audit" {
-            let log = journals.audit(&period);
-            return Ok(if as_csv {
-                reply(StatusCode::OK, CSV, csv(AUDIT_COLUMNS, &log.rows()))
-            } else {
-                json_reply(StatusCode::OK, &json!(log))
-            });
-        }
-        let restore_ms = parameter(head, "restore_ms", default.restore_ms)?;
-        let backup_percent = parameter(head, "backup_percent", default.backup_percent)?;
-        let report = journals.report(period, asked_ms, Targets { restore_ms, backup_percent });
-        Ok(if as_csv {
-            reply(StatusCode::OK, CSV, csv(REPORT_COLUMNS, &report.rows()))
-        } else {
-            json_reply(StatusCode::OK, &json!(report))
-        })
+        let (query, asked_ms) = (Query::parse(page, head.uri.query().unwrap_or_default()).map_err(Failure::Usage)?, now_ms());
+        let journals = collect(&session.client, &self.gateway.agents(), query.period.start).await?;
+        let (media_type, body) = query.answer(journals, asked_ms);
+        Ok(reply(StatusCode::OK, media_type, body))
     }
 
     fn sessions(&self) -> MutexGuard<'_, Sessions> {
@@ -144,11 +127,6 @@ fn is_local(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok()) else { return false };
     matches!(host.host(), "127.0.0.1" | "localhost" | "[::1]")
         && headers.get(ORIGIN).is_none_or(|origin| *origin == format!("http://{host}"))
-}
-
-fn parameter<T: FromStr>(head: &Parts, name: &str, default: T) -> Result<T, Failure> {
-    let found = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()).find(|(key, _)| key == name);
-    found.map_or(Ok(default), |(_, value)| value.parse().map_err(|_| Failure::Usage(format!("{name} is invalid"))))
 }
 
 async fn read_json(body: Incoming) -> Result<Value, Failure> {

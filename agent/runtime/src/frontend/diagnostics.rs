@@ -38,8 +38,8 @@ impl AgentDiagnostics {
 
 #[async_trait]
 impl Diagnostics for AgentDiagnostics {
-    fn record(&self, request: Request) {
-        self.journal.record_request(request);
+    fn record(&self, request: Request, at_ms: Option<u64>) {
+        self.journal.record_request(request, at_ms);
     }
 
     async fn read(&self, topic: Topic) -> Result<Value, ActError> {

@@ -1,0 +1,149 @@
+//! The journals of all members together, as the audit log and as the SLA report.
+
+use std::ops::Range;
+use std::str::FromStr;
+
+use serde::Serialize;
+use serde_json::json;
+
+use crate::export::{self, AUDIT_COLUMNS, REPORT_COLUMNS, csv};
+use crate::report::{Report, Targets};
+use crate::{Entry, Event, Page, merge};
+
+/// More than a full journal has.
+const PAGES_MAX: usize = 1000;
+
+/// A member whose journal could not be read.
+#[derive(Debug, Serialize)]
+pub struct Missing {
+    /// Its name.
+    pub member: String,
+    /// Why not.
+    pub error: String,
+}
+
+/// What the members returned.
+#[derive(Debug, Default, Serialize)]
+pub struct Journals {
+    /// The entries of those that answered.
+    pub entries: Vec<Entry>,
+    /// The others.
+    pub missing: Vec<Missing>,
+}
+
+/// The SLA report, and the journals that it lacks.
+#[derive(Debug, Serialize)]
+pub struct ClusterReport {
+    /// The figures.
+    #[serde(flatten)]
+    pub report: Report,
+    /// The members that did not answer.
+    pub missing: Vec<Missing>,
+}
+
+/// The web console's request for the audit log or the report.
+#[derive(Debug)]
+pub struct Query {
+    /// In Unix milliseconds.
+    pub period: Range<u64>,
+    is_report: bool,
+    as_csv: bool,
+    targets: Targets,
+}
+
+/// Reads one member's entries since `from_ms`. `get` fetches a path of its API. `None` if the pages do not end.
+pub async fn read_pages<E, F>(from_ms: u64, get: impl Fn(String) -> F) -> Result<Option<Vec<Entry>>, E>
+where
+    F: Future<Output = Result<Page, E>>,
+{
+    let (mut entries, mut after) = (Vec::new(), from_ms.saturating_mul(1000).saturating_sub(1));
+    for _ in 0..PAGES_MAX {
+        let page = get(format!("/journal?after={after}")).await?;
+        entries.extend(page.entries);
+        let Some(next) = page.next else { return Ok(Some(entries)) };
+        after = next;
+    }
+    Ok(None)
+}
+
+impl Journals {
+    /// Adds a result of [`read_pages`].
+    pub fn add(&mut self, member: &str, read: Result<Option<Vec<Entry>>, String>) {
+        match read.and_then(|entries| entries.ok_or_else(|| format!("it has more than {PAGES_MAX} pages"))) {
+            Ok(entries) => self.entries.extend(entries),
+            Err(error) => self.missing.push(Missing { member: member.to_owned(), error }),
+        }
+    }
+
+    /// The events of `period`, without the evidence that only the report needs.
+    #[must_use]
+    pub fn audit(self, period: &Range<u64>) -> Self {
+        let mut entries = merge(self.entries);
+        entries.retain(|entry| {
+            period.contains(&entry.at_ms) && !matches!(entry.event, Event::Writable(_) | Event::BackupDue { .. })
+        });
+        Self { entries, ..self }
+    }
+
+    /// The rows of the table and the CSV.
+    #[must_use]
+    pub fn rows(&self) -> Vec<[String; 5]> {
+        let missing = self
+            .missing
+            .iter()
+            .map(|Missing { member, error }| ["", member, "", "", &format!("Journal missing: {error}")].map(str::to_owned));
+        export::audit_rows(&self.entries).into_iter().chain(missing).collect()
+    }
+
+    /// `asked_ms` is the time before the journals were collected.
+    #[must_use]
+    pub fn report(self, period: Range<u64>, asked_ms: u64, targets: Targets) -> ClusterReport {
+        ClusterReport { report: Report::new(&merge(self.entries), period, asked_ms, targets), missing: self.missing }
+    }
+}
+
+impl ClusterReport {
+    /// The rows of the table and the CSV.
+    #[must_use]
+    pub fn rows(&self) -> Vec<[String; 6]> {
+        let missing = self
+            .missing
+            .iter()
+            .map(|Missing { member, error }| ["journal missing", "", "", "", member, error].map(str::to_owned));
+        export::report_rows(&self.report).into_iter().chain(missing).collect()
+    }
+}
+
+impl Query {
+    /// `page` is `audit` or `report`, and `query` is that of the URL.
+    pub fn parse(page: &str, query: &str) -> Result<Self, String> {
+        let default = Targets::default();
+        Ok(Self {
+            period: parameter(query, "from_ms", 0)?..parameter(query, "to_ms", u64::MAX)?,
+            is_report: page == "report",
+            as_csv: parameter(query, "csv", false)?,
+            targets: Targets {
+                restore_ms: parameter(query, "restore_ms", default.restore_ms)?,
+                backup_percent: parameter(query, "backup_percent", default.backup_percent)?,
+            },
+        })
+    }
+
+    /// The media type and body of the reply. `asked_ms` is the time before the journals were collected.
+    #[must_use]
+    pub fn answer(self, journals: Journals, asked_ms: u64) -> (&'static str, String) {
+        let body = if self.is_report {
+            let report = journals.report(self.period, asked_ms, self.targets);
+            if self.as_csv { csv(REPORT_COLUMNS, &report.rows()) } else { json!(report).to_string() }
+        } else {
+            let log = journals.audit(&self.period);
+            if self.as_csv { csv(AUDIT_COLUMNS, &log.rows()) } else { serde_json::to_string(&log).unwrap_or_default() }
+        };
+        (if self.as_csv { "text/csv; charset=utf-8" } else { "application/json" }, body)
+    }
+}
+
+fn parameter<T: FromStr>(query: &str, name: &str, default: T) -> Result<T, String> {
+    let found = form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name);
+    found.map_or(Ok(default), |(_, value)| value.parse().map_err(|_| format!("{name} is invalid")))
+}
