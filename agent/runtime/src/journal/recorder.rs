@@ -13,7 +13,7 @@ use regent_journal::watch::{Status, Watch};
 use regent_node::clock;
 use regent_node::config::Config;
 use regent_node::state::{backup_status, journal_outbox};
-use regent_sys::file::write_shared;
+use regent_sys::file::{write_private, write_shared};
 use serde::{Deserialize, Serialize};
 
 use super::{Journal, lock};
@@ -25,8 +25,11 @@ const TICK: Duration = Duration::from_secs(1);
 const CHECKPOINT_TICKS: u64 = 5;
 const DROPPED_TICKS: u64 = 60;
 const CHECKPOINT: &str = "checkpoint.json";
+/// A power cut can empty the checkpoint, which is not synced. This older copy is.
+const SYNCED_CHECKPOINT: &str = "checkpoint.synced.json";
+const SYNCED_TICKS: u64 = 12 * CHECKPOINT_TICKS;
 
-/// What the next agent continues from. It is not synced: its loss only repeats events.
+/// What the next agent continues from.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Checkpoint {
@@ -47,13 +50,13 @@ pub(super) struct Recorder {
 
 impl Recorder {
     pub(super) fn new(journal: &Arc<Journal>, config: &Arc<Config>, shared: &Arc<Shared>) -> Self {
-        let saved = std::fs::read(journal.directory.join(CHECKPOINT)).unwrap_or_default();
+        let read = |name| serde_json::from_slice(&std::fs::read(journal.directory.join(name)).ok()?).ok();
         Self {
             journal: Arc::clone(journal),
             config: Arc::clone(config),
             shared: Arc::clone(shared),
             schedule: config.backup.as_ref().and_then(|backup| Schedule::read(backup.at.as_deref(), &config.cluster).ok()),
-            checkpoint: serde_json::from_slice(&saved).unwrap_or_default(),
+            checkpoint: read(CHECKPOINT).or_else(|| read(SYNCED_CHECKPOINT)).unwrap_or_default(),
             offered: (0, 0),
             is_failing: false,
         }
@@ -88,12 +91,15 @@ impl Recorder {
         let is_due = !events.is_empty() || tick.is_multiple_of(CHECKPOINT_TICKS) || self.is_failing;
         self.append(events);
         lock(&self.journal.store).flush()?;
-        // The first entry creates the directory.
-        if !is_due || *self.journal.newest.borrow() == 0 {
+        if !is_due {
             return Ok(());
         }
         self.checkpoint.open = self.journal.open_span();
-        write_shared(&self.journal.directory.join(CHECKPOINT), serde_json::to_vec(&self.checkpoint)?)?;
+        let checkpoint = serde_json::to_vec(&self.checkpoint)?;
+        write_shared(&self.journal.directory.join(CHECKPOINT), &checkpoint)?;
+        if tick.is_multiple_of(SYNCED_TICKS) {
+            write_private(&self.journal.directory.join(SYNCED_CHECKPOINT), &checkpoint)?;
+        }
         self.offer()
     }
 
