@@ -61,6 +61,12 @@ pub struct ClusterName(String);
 )]
 pub struct BadClusterName(pub String);
 
+/// Whether `text` is an RFC 1123 label, as the name of a namespace is.
+pub(crate) fn is_dns_label(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    (1..=63).contains(&text.len()) && text.chars().all(is_allowed) && !text.starts_with('-') && !text.ends_with('-')
+}
+
 // === impl ClusterName ===
 
 impl ClusterName {

@@ -121,6 +121,9 @@ pub struct Config {
     /// Receivers of [notifications](../operate/notifications.md). Must be the same on all members. Default: none.
     #[serde(default)]
     pub notifications: Vec<NotificationTarget>,
+    /// Whether the agent samples sessions and statements for the console. Default: `false`.
+    #[serde(default)]
+    pub performance: bool,
     /// The source that this cluster replicates from until cutover, for an [online migration](../migrate/online.md) or a
     /// [standby cluster](../backup/standby-clusters.md). Must be the same on all members. Default: none.
     #[serde(default)]
@@ -128,6 +131,9 @@ pub struct Config {
     /// The hint reported, along with the addresses tried, if no agent admits this member.
     #[serde(skip)]
     pub join_remedy: Option<String>,
+    /// The Kubernetes namespace, in a pod.
+    #[serde(skip)]
+    pub namespace: Option<String>,
 }
 
 /// This member's identity.

@@ -65,31 +65,39 @@ impl Notifier {
         self.status.borrow().clone()
     }
 
+    /// Clusters in different namespaces can have the same name.
+    fn cluster(&self) -> String {
+        let Config { namespace, cluster, .. } = &*self.config;
+        namespace.as_ref().map_or_else(|| cluster.clone(), |namespace| format!("{namespace}/{cluster}"))
+    }
+
     /// One attempt, ahead of any waiting message.
     pub(crate) async fn test(&self, actor: &str) -> Delivery {
-        let message = Message::test(&self.config.cluster, &self.config.member.name, actor, clock::wall_ms());
+        let message = Message::test(&self.cluster(), &self.config.member.name, actor, clock::wall_ms());
         let _shown_in_the_status = self.attempt(&message).await;
         self.status()
     }
 
     async fn follow(self: Arc<Self>, journal: Arc<Journal>) {
         let file = journal.directory.join(format!("{}.cursor", self.target.name));
-        let mut saved: Option<u64> = tokio::fs::read_to_string(&file).await.ok().and_then(|text| text.parse().ok());
+        let saved: Option<u64> = tokio::fs::read_to_string(&file).await.ok().and_then(|text| text.parse().ok());
         // A new target is not sent the past.
         let (mut cursor, mut newest) = (saved.unwrap_or(journal.initial_seq), journal.newest.subscribe());
+        if saved.is_none() {
+            save(file.clone(), cursor).await;
+        }
         while newest.wait_for(|newest| *newest > cursor).await.is_ok() {
-            let entries = journal.read(cursor).await.map(|page| page.entries).unwrap_or_default();
+            let entries = journal.read(cursor).await.map(|page| page.entries).unwrap_or_else(|error| {
+                self.report_failure(&format!("cannot read the journal: {error}"));
+                Vec::new()
+            });
             if entries.is_empty() {
                 sleep(RETRY).await;
             }
             for entry in entries {
                 if entry.event.notifies() {
-                    if saved.is_none() {
-                        save(file.clone(), cursor).await;
-                    }
-                    self.deliver(&Message::of(&self.config.cluster, &entry)).await;
+                    self.deliver(&Message::of(&self.cluster(), &entry)).await;
                     save(file.clone(), entry.seq).await;
-                    saved = Some(entry.seq);
                 }
                 cursor = entry.seq;
             }
@@ -103,17 +111,16 @@ impl Notifier {
     }
 
     async fn attempt(&self, message: &Message) -> Result<(), Failure> {
-        let (result, mut status) = (self.send(message).await, self.status());
-        match &result {
-            Ok(()) => (status.delivered_ms, status.error) = (Some(clock::wall_ms()), String::new()),
-            Err(Failure { error, .. }) if *error != status.error => {
-                tracing::warn!(name = self.target.name, error, "Cannot deliver a notification");
-                status.error.clone_from(error);
-            }
-            Err(_) => {}
+        self.send(message).await.inspect_err(|failure| self.report_failure(&failure.error))?;
+        self.status.send_modify(|status| (status.delivered_ms, status.error) = (Some(clock::wall_ms()), String::new()));
+        Ok(())
+    }
+
+    fn report_failure(&self, error: &str) {
+        if self.status().error != error {
+            tracing::warn!(name = self.target.name, error, "Cannot deliver a notification");
+            self.status.send_modify(|status| error.clone_into(&mut status.error));
         }
-        self.status.send_replace(status);
-        result
     }
 
     async fn send(&self, message: &Message) -> Result<(), Failure> {
@@ -134,7 +141,9 @@ impl Notifier {
 
 /// Reads the target's files again, so that a corrected URL or key needs no restart. Blocks.
 fn request(target: &NotificationTarget, message: &Message) -> Result<RequestBuilder, String> {
-    let trust = regent_archive::system_trust(target.ca_file.as_deref()).map_err(|error| error.to_string())?;
+    // In a pod, the file is an optional key of a Secret.
+    let ca_file = target.ca_file.as_deref().filter(|file| file.exists());
+    let trust = regent_archive::system_trust(ca_file).map_err(|error| error.to_string())?;
     let client = Client::builder().tls_backend_preconfigured(trust).redirect(Policy::none()).timeout(TIMEOUT);
     let client = client.user_agent(concat!("regent/", env!("CARGO_PKG_VERSION"))).build().map_err(|error| error.to_string())?;
     let (body, now_s) = (message.body(target.format), clock::wall_ms() / 1000);

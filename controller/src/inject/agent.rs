@@ -7,7 +7,7 @@ use super::adoption::Adoption;
 use super::facts::Facts;
 use super::options::Options;
 use super::user::AgentUser;
-use super::{move_in, rules};
+use super::{move_in, notifications, rules};
 use crate::names;
 
 /// The agent's container.
@@ -134,6 +134,7 @@ pub(crate) fn volumes(facts: &Facts) -> Vec<Value> {
         ] } }),
     ];
     volumes.extend(facts.client_rules.as_deref().map(rules::volume));
+    volumes.extend(notifications::volume(&facts.notifications));
     volumes.extend(facts.move_in.as_deref().map(move_in::volume));
     if facts.nameless {
         let file = |path: &str, annotation: &str| {
@@ -308,6 +309,7 @@ fn env(facts: &Facts, options: &Options, pod: &PodContext) -> Vec<Value> {
     if let Some(settings) = &facts.settings {
         set.push((pod_env::SETTINGS, settings.clone()));
     }
+    set.extend(facts.performance.then(|| (pod_env::PERFORMANCE, true.to_string())));
     if let Some(percent) = &facts.verify_percent {
         set.push((pod_env::VERIFY_PERCENT, percent.clone()));
     }

@@ -6,6 +6,7 @@ use regent_core::{EngineKind, Settings};
 
 use super::adoption::{self, Adoption};
 use super::backup::{self, Backups};
+use super::notifications::{self, NotificationTarget};
 use super::refusal::Refusal;
 use super::{move_in, older, rules, user};
 use crate::names;
@@ -43,6 +44,8 @@ pub(crate) struct Annotations {
     pub(crate) settings: Option<String>,
     pub(crate) server_settings: BTreeMap<String, String>,
     pub(crate) verify_percent: Option<String>,
+    pub(crate) notifications: Vec<NotificationTarget>,
+    pub(crate) performance: bool,
     /// Secret with people's own rules for clients.
     pub(crate) client_rules: Option<String>,
     /// Secret with the server outside that the cluster follows first.
@@ -73,6 +76,7 @@ const PORT: &str = "regent.dev/port";
 const SETTINGS: &str = "regent.dev/settings";
 const SERVER_SETTINGS: &str = "regent.dev/server-settings";
 const VERIFY_PERCENT: &str = "regent.dev/verify-percent";
+const PERFORMANCE: &str = "regent.dev/performance";
 const REPOINT: &str = "regent.dev/repoint";
 const ROUTER_ENDPOINT: &str = "regent.dev/router-endpoint";
 const TOKEN_NEEDS_TLS: &str = "regent.dev/token-needs-tls";
@@ -139,6 +143,8 @@ impl Annotations {
                 SETTINGS => read.settings = Some(settings(value)?),
                 SERVER_SETTINGS => read.server_settings = server_settings(value)?,
                 VERIFY_PERCENT => read.verify_percent = Some(percent(value)?),
+                PERFORMANCE => read.performance = truth(PERFORMANCE, value)?,
+                notifications::ANNOTATION => read.notifications = notifications::read(value)?,
                 ROUTER_ENDPOINT => read.slice_port = Some(slice_port(value)?),
                 REPOINT => read.repoint = repoint(value)?,
                 TOKEN_NEEDS_TLS => read.plain_token = !truth(TOKEN_NEEDS_TLS, value)?,

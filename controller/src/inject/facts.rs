@@ -16,6 +16,7 @@ use super::backup::Backups;
 use super::command;
 use super::data::{self, DataVolume};
 use super::images::{KnownImage, Reference, Variables};
+use super::notifications::{self, NotificationTarget};
 use super::refusal::Refusal;
 use super::user::AgentUser;
 use super::variables::{self, InheritedVariables};
@@ -79,6 +80,8 @@ pub struct Facts {
     pub settings: Option<String>,
     /// Share of one processor that comparing data may take, checked.
     pub verify_percent: Option<String>,
+    pub(crate) notifications: Vec<NotificationTarget>,
+    pub(crate) performance: bool,
     /// Secret with people's own rules for clients.
     pub(crate) client_rules: Option<String>,
     /// Secret with the server outside that the cluster follows first.
@@ -146,6 +149,7 @@ impl Facts {
         let variables = known.map_or_else(|| Variables::usual(engine), |known| known.variables);
         let mut given = variables::given(container, &variables);
         rules::give(&mut given, engine, annotations.client_rules.as_deref())?;
+        notifications::give(&mut given, &annotations.notifications);
         move_in::give(&mut given, annotations.move_in.as_deref(), annotations.first_id);
         let mut settings = server.settings;
         settings.extend(annotations.server_settings);
@@ -174,6 +178,8 @@ impl Facts {
             agent_user,
             settings: annotations.settings,
             verify_percent: annotations.verify_percent,
+            notifications: annotations.notifications,
+            performance: annotations.performance,
             client_rules: annotations.client_rules,
             move_in: annotations.move_in,
             slice_port: annotations.slice_port,

@@ -75,6 +75,12 @@ pub fn refusal(request: &Value, why: String) -> Answer {
     Answer { review: reviewed(&response), outcome: Outcome::Judged { refusal: Some(why) } }
 }
 
+/// Allows `request` with a JSON patch.
+pub(crate) fn patched(request: &Value, patch: &Value) -> Value {
+    let patch = base64(patch.to_string().as_bytes());
+    reviewed(&json!({ "uid": request["uid"], "allowed": true, "patchType": "JSONPatch", "patch": patch }))
+}
+
 fn reviewed(response: &Value) -> Value {
     json!({ "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response })
 }

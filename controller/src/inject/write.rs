@@ -38,7 +38,17 @@ pub(crate) fn check_names(spec: &PodSpec) -> Result<(), Refusal> {
             return Err(taken("container", &container.name));
         }
     }
-    let ours = [agent::BIN, agent::RUN, agent::DOOR, agent::SECRET, agent::TOKEN, agent::PASSWD, rules::VOLUME, move_in::VOLUME];
+    let ours = [
+        agent::BIN,
+        agent::RUN,
+        agent::DOOR,
+        agent::SECRET,
+        agent::TOKEN,
+        agent::PASSWD,
+        rules::VOLUME,
+        move_in::VOLUME,
+        super::notifications::VOLUME,
+    ];
     match spec.volumes.iter().flatten().find(|volume| ours.iter().chain(&sidecars::VOLUMES).any(|name| *name == volume.name)) {
         Some(volume) => Err(taken("volume", &volume.name)),
         None => Ok(()),

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 const KEY_MIN: usize = 24;
 
 /// A receiver of notifications.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NotificationTarget {
     /// Unique name, of at most 64 letters, digits, `-` and `_`. Required.

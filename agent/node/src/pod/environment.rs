@@ -14,7 +14,7 @@ use regent_core::settings::FirstSettings;
 use regent_core::{EngineKind, pod_env};
 use regent_kube::{Pod, Repoint};
 
-use crate::config::{Backup, MoveIn, default_verify_percent};
+use crate::config::{Backup, MoveIn, NotificationTarget, default_verify_percent};
 
 /// Ports of the agent in every pod.
 const PEER_PORT: u16 = 7001;
@@ -67,6 +67,8 @@ pub(super) struct Environment {
     proxies_sync_seconds: u16,
     /// See [`crate::config::Config::verify_percent`].
     verify_percent: f64,
+    notifications: Vec<NotificationTarget>,
+    performance: bool,
     /// The server's program, where its container's image has it.
     command: Vec<String>,
     /// Of the server that is adopted, where its settings do not say them all.
@@ -124,6 +126,8 @@ impl Environment {
             grace_seconds: reader.parsed(pod_env::GRACE_SECONDS, Some("30"), 30),
             proxies_sync_seconds: reader.parsed(pod_env::PROXIES_SYNC_SECONDS, Some("1"), 1),
             verify_percent: reader.parsed(pod_env::VERIFY_PERCENT, Some("2"), default_verify_percent()),
+            notifications: reader.json(pod_env::NOTIFICATIONS),
+            performance: reader.json(pod_env::PERFORMANCE),
             command: reader.json(pod_env::SERVER_COMMAND),
             old_arguments: reader.json(pod_env::OLD_ARGUMENTS),
             backup: reader.json(pod_env::BACKUP),
