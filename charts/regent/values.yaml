@@ -114,6 +114,24 @@ rest:
     requests: { cpu: 20m, memory: 32Mi }
     limits: { memory: 128Mi }
 
+# -- The web console, on the Service of the Database API. It adds a gateway that can read Secrets. Requires `rest.enabled`.
+console:
+  enabled: false
+  # -- Number of gateways.
+  replicaCount: 2
+  oidc:
+    # -- OpenID Connect issuer that the API server trusts. Empty: users log in with a token.
+    issuer: ""
+    clientId: ""
+    # -- The console's URL in the browser, such as https://db.example.org/.
+    redirectUrl: ""
+    scopes: [openid, email, profile]
+    # -- Secret with the optional keys `client-secret` and `ca.crt`.
+    secret: ""
+  resources:
+    requests: { cpu: 20m, memory: 32Mi }
+    limits: { memory: 512Mi }
+
 webhook:
   enabled: true
   port: 9443

@@ -39,7 +39,8 @@ snapshot regent-ha regent -f "$charts/regent/values-ha.yaml"
 snapshot regent-namespaces regent --set 'watchNamespaces={shop,pay}' --set webhook.namespaceSelector.matchLabels.team=a
 snapshot regent-cert-manager regent --set webhook.certManager.enabled=true
 snapshot regent-databases regent --set databases.enabled=true --set 'watchNamespaces={shop}' --set databases.backup.store=s3://all/regent --set databases.backup.secret=backups
-snapshot regent-rest regent --set databases.enabled=true --set databases.snapshotsAcrossNamespaces=true --set rest.enabled=true --set 'rest.hosts={db.example.org}'
+snapshot regent-rest regent --set databases.enabled=true --set databases.snapshotsAcrossNamespaces=true --set rest.enabled=true --set 'rest.hosts={db.example.org}' \
+  --set console.enabled=true --set-json 'console.oidc={"issuer":"https://id.example.org","clientId":"regent","redirectUrl":"https://db.example.org/","secret":"oidc"}'
 snapshot tenant regent-tenant --set 'edit={group:team-a,account:ci/deploy}' --set 'admin={user:anna}'
 snapshot regent-openshift regent --api-versions security.openshift.io/v1 --set agent.proxiesSyncSeconds=10
 snapshot regent-least regent --set webhook.enabled=false --set admissionPolicy.enabled=false --set networkPolicy.enabled=false \
@@ -97,6 +98,7 @@ wrong regent "/antiAffinity.*must be one of" --set antiAffinity=strong
 wrong regent "/agent/endpoint.*must be one of" --set agent.endpoint=service
 wrong regent "/agent/proxiesSyncSeconds.*minimum" --set agent.proxiesSyncSeconds=0
 wrong regent "/watchNamespaces/0.*pattern" --set 'watchNamespaces={Shop}'
+wrong regent "console.enabled needs rest.enabled" --set console.enabled=true
 wrong regent "rest.enabled needs databases.enabled" --set rest.enabled=true
 wrong regent "/databases/backup/store.*pattern" --set databases.backup.store=backups
 wrong regent-tenant "/edit/0.*pattern" --set 'edit={team-a}'

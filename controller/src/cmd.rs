@@ -3,6 +3,8 @@
 pub(crate) mod args;
 pub(crate) mod check;
 pub(crate) mod databases;
+pub(crate) mod gateway;
+mod https;
 pub(crate) mod logs;
 pub(crate) mod rest;
 pub(crate) mod run;

@@ -3,6 +3,7 @@
 //! It is a separate process (`regent-controller databases`) with its own permissions. Running databases do not depend on it.
 
 pub mod apply;
+pub(crate) mod audit;
 pub mod backup;
 mod compat;
 pub mod connection;

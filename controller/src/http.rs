@@ -45,8 +45,13 @@ pub type Reply = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
 /// What answers.
 pub trait Service: Send + Sync + 'static {
-    /// Answers one request; the server sets the deadline.
+    /// Answers one request, whose extensions hold the client's [`IpAddr`]. The server sets the deadline.
     fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply>;
+
+    /// That deadline.
+    fn timeout(&self) -> Duration {
+        REQUEST_TIMEOUT
+    }
 }
 
 /// An open port that nobody answers yet.
@@ -127,25 +132,27 @@ impl Port {
 async fn connection(stream: TcpStream, acceptor: Option<TlsAcceptor>, service: Arc<dyn Service>, watcher: Watcher) {
     // Answers are small; a failure of this option only costs time.
     let _ = stream.set_nodelay(true);
+    let Ok(client) = stream.peer_addr().map(|address| address.ip().to_canonical()) else { return };
     let Some(acceptor) = acceptor else {
-        return serve(stream, service, watcher).await;
+        return serve(stream, client, service, watcher).await;
     };
     match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
-        Ok(Ok(stream)) => serve(stream, service, watcher).await,
+        Ok(Ok(stream)) => serve(stream, client, service, watcher).await,
         Ok(Err(error)) => tracing::debug!(%error, "TLS handshake failed"),
         Err(_) => tracing::debug!("TLS handshake timed out"),
     }
 }
 
-async fn serve<S>(stream: S, service: Arc<dyn Service>, watcher: Watcher)
+async fn serve<S>(stream: S, client: IpAddr, service: Arc<dyn Service>, watcher: Watcher)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let service = service_fn(move |request| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(client);
         let service = Arc::clone(&service);
         async move {
             let late = || reply(StatusCode::GATEWAY_TIMEOUT, "text/plain", "timed out");
-            Ok::<_, Infallible>(timeout(REQUEST_TIMEOUT, service.answer(request)).await.unwrap_or_else(|_| late()))
+            Ok::<_, Infallible>(timeout(service.timeout(), service.answer(request)).await.unwrap_or_else(|_| late()))
         }
     });
     let served = http1::Builder::new()

@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod database;
 pub mod election;
 pub mod events;
+pub mod gateway;
 pub mod health;
 pub mod http;
 pub mod inject;

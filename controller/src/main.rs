@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use cmd::args::{Args, Command};
-use cmd::{check, databases, logs, rest, run, token};
+use cmd::{check, databases, gateway, logs, rest, run, token};
 use regent_controller::database;
 
 fn main() -> ExitCode {
@@ -25,6 +25,7 @@ fn main() -> ExitCode {
         Some(Command::Kinds) => kinds(),
         Some(Command::Databases(args)) => serve(args.log_format, databases::run(*args)),
         Some(Command::Rest(args)) => serve(args.log_format, rest::run(*args)),
+        Some(Command::Gateway(args)) => serve(args.log_format, gateway::run(*args)),
         Some(Command::Run(args)) => serve(args.log_format, run::run(*args)),
         None => serve(args.run.log_format, run::run(args.run)),
     };

@@ -8,12 +8,13 @@
 //! checked or encoded before they stand in a path or a query (`route.rs`, `upstream.rs`).
 
 mod answer;
+pub mod console;
 mod events;
 mod openapi;
-mod problem;
+pub(crate) mod problem;
 mod restore;
-mod route;
-mod upstream;
+pub(crate) mod route;
+pub(crate) mod upstream;
 
 use std::sync::Arc;
 
@@ -73,11 +74,9 @@ impl Rest {
             return Ok(reply(StatusCode::OK, "application/json", openapi::document().to_string()));
         }
         let token = bearer(&head.headers)?;
-        let caller = Caller {
-            upstream: Upstream::new(self.client.clone(), token),
-            headers: head.headers,
-            query: route::query(head.uri.query().unwrap_or_default()),
-        };
+        let query = route::query(head.uri.query().unwrap_or_default());
+        let upstream = Upstream::new(self.client.clone(), token).with_dry_run(route::is_dry_run(&query)?);
+        let caller = Caller { upstream, headers: head.headers, query };
         let body = if ask.has_body() { read(body).await? } else { Map::new() };
         match ask {
             Ask::OpenApi => Err(Problem::not_found()),
@@ -123,7 +122,7 @@ impl Service for Rest {
 }
 
 /// The caller's own proof, which goes on as it came.
-fn bearer(headers: &HeaderMap) -> Result<HeaderValue, Problem> {
+pub(crate) fn bearer(headers: &HeaderMap) -> Result<HeaderValue, Problem> {
     let given = headers.get(AUTHORIZATION).filter(|value| {
         let scheme = value.as_bytes().split(|byte| *byte == b' ').next().unwrap_or_default();
         scheme.eq_ignore_ascii_case(b"bearer") && value.len() > scheme.len() + 1
@@ -139,7 +138,7 @@ fn bearer(headers: &HeaderMap) -> Result<HeaderValue, Problem> {
     Ok(given)
 }
 
-async fn read(body: Incoming) -> Result<Map<String, Value>, Problem> {
+pub(crate) async fn read(body: Incoming) -> Result<Map<String, Value>, Problem> {
     let body = Limited::new(body, BODY_MAX).collect().await.map_err(|_| {
         let words = format!("the body was cut off or is larger than {} KiB", BODY_MAX >> 10);
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, &words, "send only the fields to change")
@@ -166,7 +165,7 @@ fn only(body: &Map<String, Value>, fields: &[&str]) -> Result<(), Problem> {
     Err(Problem::new(StatusCode::BAD_REQUEST, &words, "correct it, or leave it out"))
 }
 
-fn json_reply(status: StatusCode, body: &Value) -> Reply {
+pub(crate) fn json_reply(status: StatusCode, body: &Value) -> Reply {
     reply(status, "application/json", body.to_string())
 }
 
@@ -236,7 +235,7 @@ impl Caller {
     async fn remove(&self, place: &NamespacedName) -> Result<Reply, Problem> {
         self.upstream.delete(Kind::Database, place).await?;
         let words = "the database is being deleted; its volumes, its Secret and its backups are retained";
-        Ok(json_reply(StatusCode::ACCEPTED, &json!({ "message": words })))
+        Ok(json_reply(StatusCode::ACCEPTED, &json!({ "message": self.message(words) })))
     }
 
     async fn backups(&self, place: &NamespacedName) -> Result<Reply, Problem> {
@@ -312,7 +311,11 @@ impl Caller {
         let patch = json!({ "metadata": { "annotations": { annotation: wish } } });
         self.upstream.patch(Kind::Database, place, &patch).await?;
         let words = format!("requested: see status.{told} of the database for the outcome");
-        Ok(at(json_reply(StatusCode::ACCEPTED, &json!({ "asked": wish, "message": words })), place, ""))
+        Ok(at(json_reply(StatusCode::ACCEPTED, &json!({ "asked": wish, "message": self.message(&words) })), place, ""))
+    }
+
+    fn message<'a>(&self, done: &'a str) -> &'a str {
+        if self.upstream.is_dry_run() { "dry run: Kubernetes would accept the request, and nothing was changed" } else { done }
     }
 
     /// What tells one request from another: the client's own word, else the time.

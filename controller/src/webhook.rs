@@ -18,11 +18,12 @@ use hyper::body::Incoming;
 use hyper::{Method, Request, StatusCode};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use crate::database::audit;
 use crate::events::{Events, Note};
 use crate::http::{Reply, Service, reply};
-use crate::inject::review::{Outcome, answer, refusal};
+use crate::inject::review::{Outcome, answer, patched, refusal};
 use crate::inject::{KNOWN, Options};
 use crate::metrics::Metrics;
 use live_state::LiveState;
@@ -64,6 +65,9 @@ impl Webhook {
         let Ok(body) = serde_json::from_slice::<Value>(&body.to_bytes()) else {
             return reply(StatusCode::BAD_REQUEST, "text/plain", "the review is not valid JSON");
         };
+        if body["request"]["kind"]["group"] == "regent.dev" {
+            return reply(StatusCode::OK, "application/json", record_author(&body["request"]).to_string());
+        }
         match answer(&body, KNOWN, &self.options) {
             Ok(mut answer) => {
                 let request = &body["request"];
@@ -109,4 +113,15 @@ impl Webhook {
             }
         }
     }
+}
+
+/// A deleted object keeps no annotation, so the author of a deletion goes to this process's log.
+fn record_author(request: &Value) -> Value {
+    if request["operation"] != "DELETE" {
+        return patched(request, &audit::stamp(request, audit::now_ms()));
+    }
+    let [user, kind, namespace, name] = ["/userInfo/username", "/kind/kind", "/namespace", "/oldObject/metadata/name"]
+        .map(|pointer| request.pointer(pointer).and_then(Value::as_str));
+    tracing::info!(user, kind, namespace, name, dry_run = request["dryRun"] == true, "Deletion requested");
+    patched(request, &json!([]))
 }

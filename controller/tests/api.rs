@@ -10,6 +10,8 @@ mod certificates;
 mod database;
 #[path = "api/election.rs"]
 mod election;
+#[path = "api/gateway.rs"]
+mod gateway;
 #[path = "api/injection.rs"]
 mod injection;
 #[path = "api/janitor.rs"]

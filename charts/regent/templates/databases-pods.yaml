@@ -69,6 +69,12 @@ spec:
         authorizer.group('').resource('secrets').namespace(request.namespace).name(name).check('get').allowed()) || variables.free
       message: a Database uses the Secrets that it names, so you must be allowed to read them
       reason: Forbidden
+    - expression: >-
+        !has(object.spec.notifications) || variables.free || object.spec.notifications.all(target,
+        oldObject != null && has(oldObject.spec.notifications) && target in oldObject.spec.notifications) ||
+        authorizer.group('').resource('secrets').namespace(request.namespace).check('get').allowed()
+      message: a notification target is a Secret, so you must be allowed to read the namespace's Secrets to add one
+      reason: Forbidden
     # Who begins with a database of another namespace has its data, and the keys of its store.
     - expression: >-
         oldObject != null || !has(object.spec.from) || !has(object.spec.from.namespace) || object.spec.from.namespace == request.namespace ||

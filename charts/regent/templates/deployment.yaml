@@ -71,6 +71,9 @@ spec:
             {{- end }}
             {{- end }}
             - { name: REGENT_WEBHOOK_SECRET, value: {{ include "regent.secret" . | quote }} }
+            {{- if (.Values.console).enabled }}
+            - { name: REGENT_GATEWAY_SECRET, value: {{ $name }}-gateway }
+            {{- end }}
             {{- if and (.Values.rest).enabled (not .Values.rest.certificateSecret) }}
             - { name: REGENT_REST_SECRET, value: {{ $name }}-rest }
             - { name: REGENT_REST_HOSTS, value: {{ prepend .Values.rest.hosts (printf "%s-rest.%s.svc" $name .Release.Namespace) | join "," | quote }} }

@@ -105,7 +105,7 @@ rules:
   # The webhook's certificate, and the key from which the tokens of members' APIs are derived.
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [{{ include "regent.secret" . }}{{ if and (.Values.rest).enabled (not .Values.rest.certificateSecret) }}, {{ $name }}-rest{{ end }}]
+    resourceNames: [{{ include "regent.secret" . }}{{ if and (.Values.rest).enabled (not .Values.rest.certificateSecret) }}, {{ $name }}-rest{{ end }}{{ if (.Values.console).enabled }}, {{ $name }}-gateway{{ end }}]
     verbs: [get, update]
   {{- if .Values.watchNamespaces }}
   - apiGroups: [""]

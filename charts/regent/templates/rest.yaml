@@ -2,6 +2,8 @@
 {{- if not (.Values.databases).enabled }}{{ fail "rest.enabled needs databases.enabled: it serves the kind Database" }}{{ end }}
 {{- $name := printf "%s-rest" (include "regent.fullname" .) }}
 {{- $labels := include "regent.labels" . | replace "component: controller" "component: rest" }}
+{{- $gateway := and (.Values.console).enabled (printf "%s-gateway" (include "regent.fullname" .)) }}
+{{- $oidc := and $gateway ((.Values.console).oidc).issuer .Values.console.oidc | default dict }}
 # Databases by HTTP. It has no right and no token: callers bring their own, and the API server judges them.
 apiVersion: v1
 kind: ServiceAccount
@@ -58,6 +60,17 @@ spec:
           env:
             - { name: REGENT_REST_CERT_DIR, value: /var/run/regent/tls }
             - { name: REGENT_API_SERVER_CA, value: /var/run/regent/api/ca.crt }
+            {{- if $gateway }}
+            - { name: REGENT_GATEWAY, value: "{{ $gateway }}:443" }
+            - { name: REGENT_GATEWAY_CA, value: /var/run/regent/gateway/ca.crt }
+            {{- end }}
+            {{- with $oidc }}
+            - { name: REGENT_OIDC_ISSUER, value: {{ .issuer | quote }} }
+            - { name: REGENT_OIDC_CLIENT_ID, value: {{ required "console.oidc.issuer needs clientId" .clientId | quote }} }
+            - { name: REGENT_OIDC_REDIRECT_URL, value: {{ required "console.oidc.issuer needs redirectUrl" .redirectUrl | quote }} }
+            - { name: REGENT_OIDC_SCOPES, value: {{ prepend (.scopes | default (list "email" "profile")) "openid" | uniq | join " " | quote }} }
+            - { name: REGENT_OIDC_DIR, value: /var/run/regent/oidc }
+            {{- end }}
             - { name: REGENT_LOG_FORMAT, value: json }
             - { name: RUST_LOG, value: {{ .Values.logLevel | quote }} }
           ports:
@@ -75,6 +88,12 @@ spec:
           volumeMounts:
             - { name: tls, mountPath: /var/run/regent/tls, readOnly: true }
             - { name: api, mountPath: /var/run/regent/api, readOnly: true }
+            {{- if $gateway }}
+            - { name: gateway, mountPath: /var/run/regent/gateway, readOnly: true }
+            {{- end }}
+            {{- if $oidc.secret }}
+            - { name: oidc, mountPath: /var/run/regent/oidc, readOnly: true }
+            {{- end }}
       volumes:
         # The CA's key, which may stand beside them, stays where it is.
         - name: tls
@@ -83,6 +102,12 @@ spec:
             defaultMode: 0440
             items: [{ key: tls.crt, path: tls.crt }, { key: tls.key, path: tls.key }]
         - { name: api, configMap: { name: kube-root-ca.crt } }
+        {{- if $gateway }}
+        - { name: gateway, secret: { secretName: {{ $gateway }}, items: [{ key: ca.crt, path: ca.crt }] } }
+        {{- end }}
+        {{- with $oidc.secret }}
+        - { name: oidc, secret: { secretName: {{ . | quote }}, defaultMode: 0440 } }
+        {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector: {{- toYaml . | nindent 8 }}
       {{- end }}

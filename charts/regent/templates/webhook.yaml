@@ -62,4 +62,24 @@ webhooks:
         scope: Namespaced
     {{- include "regent.webhookClient" $ }}
   {{- end }}
+  {{- if (.Values.databases).enabled }}
+  # Records the author of each change for the audit log. No change waits for a controller that is down.
+  - name: author.regent.dev
+    admissionReviewVersions: [v1]
+    sideEffects: None
+    failurePolicy: Ignore
+    timeoutSeconds: {{ min 3 .Values.webhook.timeoutSeconds }}
+    matchPolicy: Equivalent
+    matchConditions:
+      - name: not-the-reconciler
+        expression: request.userInfo.username != 'system:serviceaccount:{{ .Release.Namespace }}:{{ $name }}-databases'
+    {{- include "regent.webhookScope" . }}
+    rules:
+      - apiGroups: [regent.dev]
+        apiVersions: ["*"]
+        operations: [CREATE, UPDATE, DELETE]
+        resources: [databases, backups]
+        scope: Namespaced
+    {{- include "regent.webhookClient" . }}
+  {{- end }}
 {{- end }}

@@ -20,7 +20,7 @@ restricted() { pods "$@" | kubectl create --dry-run=server -n regent-test-restri
 
 for variant in "regent" "regent -f $charts/regent/values-ha.yaml" "regent --set webhook.certManager.enabled=true" \
   "regent --set antiAffinity=hard" "regent-database --set engine=mysql" "regent-database --set engine=mariadb" \
-  "regent --set databases.enabled=true --set rest.enabled=true" \
+  "regent --set databases.enabled=true --set rest.enabled=true --set console.enabled=true" \
   "regent-database --set engine=postgres --set storage.raft.size=1Gi --set repoint.mode=podLabel"; do
   read -ra words <<<"$variant"
   name=${variant//$charts\/regent\//}

@@ -15,9 +15,9 @@ use super::members::View;
 use super::trust::Trust;
 
 /// Limit of one call.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same for a change, which may wait for replicas. An agent gives up after 10 s.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(11);
+pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(11);
 
 /// An agent that did not answer as wanted.
 #[derive(Debug, thiserror::Error)]
@@ -136,22 +136,30 @@ async fn by_any(
     tokens: impl IntoIterator<Item = String>,
     limit: Duration,
 ) -> Result<Value, AgentError> {
+    let Reply { status, body, .. } = with_token((host, port), trust, request, tokens, limit).await?;
+    if status.is_success() { Ok(serde_json::from_slice(&body).unwrap_or_default()) } else { Err(refused(host, status, &body)) }
+}
+
+/// The reply to the first of `tokens` that the agent accepts.
+pub(crate) async fn with_token(
+    (host, port): (IpAddr, u16),
+    trust: &Trust,
+    request: Request<'_>,
+    tokens: impl IntoIterator<Item = String>,
+    limit: Duration,
+) -> Result<Reply, AgentError> {
     if !trust.knows() {
         return Err(AgentError::Stranger(host));
     }
-    let mut last = Err(refused(host, StatusCode::UNAUTHORIZED, b"there is no token"));
+    let mut refusal = refused(host, StatusCode::UNAUTHORIZED, b"there is no token");
     for token in tokens {
-        let Reply { status, body, .. } =
-            ask((host, port), trust, Request { token: Some(&token), ..request.clone() }, limit).await?;
-        if status.is_success() {
-            return Ok(serde_json::from_slice(&body).unwrap_or_default());
+        let reply = ask((host, port), trust, Request { token: Some(&token), ..request.clone() }, limit).await?;
+        if reply.status != StatusCode::UNAUTHORIZED {
+            return Ok(reply);
         }
-        last = Err(refused(host, status, &body));
-        if status != StatusCode::UNAUTHORIZED {
-            break;
-        }
+        refusal = refused(host, reply.status, &reply.body);
     }
-    last
+    Err(refusal)
 }
 
 fn refused(host: IpAddr, status: StatusCode, body: &[u8]) -> AgentError {

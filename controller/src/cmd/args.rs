@@ -26,6 +26,8 @@ pub(crate) enum Command {
     Databases(Box<DatabasesArgs>),
     /// Serve the Database API (/api/v1/databases). Each caller has the permissions of their own Kubernetes token.
     Rest(Box<RestArgs>),
+    /// Connect the web console to the agents, within each caller's Kubernetes permissions.
+    Gateway(Box<GatewayArgs>),
     /// Print the CustomResourceDefinitions.
     Kinds,
     /// Print the version.
@@ -97,6 +99,9 @@ pub(crate) struct RunArgs {
     /// Issue the Database API's certificate for these comma-separated names and addresses.
     #[arg(long, env = "REGENT_REST_HOSTS", value_delimiter = ',')]
     pub(crate) rest_hosts: Vec<String>,
+    /// Create and renew the certificate of `regent-controller gateway` in this Secret.
+    #[arg(long, env = "REGENT_GATEWAY_SECRET")]
+    pub(crate) gateway_secret: Option<String>,
     /// Read tls.crt and tls.key from this directory. Another tool, such as cert-manager, must renew them.
     #[arg(long, env = "REGENT_WEBHOOK_CERT_DIR")]
     pub(crate) webhook_cert_dir: Option<PathBuf>,
@@ -165,6 +170,52 @@ pub(crate) struct RestArgs {
     /// Read the API server's CA certificate from this file.
     #[arg(long, env = "REGENT_API_SERVER_CA")]
     pub(crate) api_server_ca: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) console: ConsoleArgs,
+    /// Set the log format.
+    #[arg(long, value_enum, env = "REGENT_LOG_FORMAT", default_value = "text")]
+    pub(crate) log_format: LogFormat,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct ConsoleArgs {
+    /// Also serve the web console, with live data from the gateway at this host:port.
+    #[arg(long, env = "REGENT_GATEWAY", requires = "gateway_ca")]
+    pub(crate) gateway: Option<String>,
+    /// Read the gateway's CA certificate from this file.
+    #[arg(long, env = "REGENT_GATEWAY_CA", requires = "gateway")]
+    pub(crate) gateway_ca: Option<PathBuf>,
+    /// Offer a login with this OpenID Connect issuer. The API server must trust it.
+    #[arg(long, env = "REGENT_OIDC_ISSUER", requires_all = ["gateway", "oidc_client_id", "oidc_redirect_url"])]
+    pub(crate) oidc_issuer: Option<String>,
+    /// Use this client ID at the issuer.
+    #[arg(long, env = "REGENT_OIDC_CLIENT_ID")]
+    pub(crate) oidc_client_id: Option<String>,
+    /// Set the console's URL, to which the issuer redirects browsers.
+    #[arg(long, env = "REGENT_OIDC_REDIRECT_URL")]
+    pub(crate) oidc_redirect_url: Option<String>,
+    /// Request these space-separated scopes.
+    #[arg(long, env = "REGENT_OIDC_SCOPES", default_value = "openid email profile")]
+    pub(crate) oidc_scopes: String,
+    /// Read the optional files client-secret and ca.crt from this directory.
+    #[arg(long, env = "REGENT_OIDC_DIR")]
+    pub(crate) oidc_dir: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct GatewayArgs {
+    /// Serve over TLS on this port.
+    #[arg(long, default_value_t = 8443)]
+    pub(crate) port: u16,
+    /// Serve /healthz and /readyz on this port.
+    #[arg(long, env = "REGENT_HTTP_PORT", default_value_t = 8080)]
+    pub(crate) http_port: u16,
+    /// Read tls.crt and tls.key from this directory, and reload them when they change.
+    #[arg(long, env = "REGENT_GATEWAY_CERT_DIR")]
+    pub(crate) cert_dir: PathBuf,
+    /// Offer only these comma-separated namespaces instead of all.
+    #[arg(long, env = "REGENT_WATCH_NAMESPACES", value_delimiter = ',')]
+    pub(crate) watch_namespaces: Vec<String>,
     /// Set the log format.
     #[arg(long, value_enum, env = "REGENT_LOG_FORMAT", default_value = "text")]
     pub(crate) log_format: LogFormat,

@@ -5,42 +5,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use futures_util::future::BoxFuture;
-use hyper::body::Incoming;
-use hyper::{Request, StatusCode, Uri};
+use hyper::Uri;
 use kube::{Client, Config};
 use regent_controller::client::CALL_TIMEOUT;
-use regent_controller::health::Pulse;
-use regent_controller::http::{Port, Reply, Service, reply};
+use regent_controller::http::Service;
 use regent_controller::rest::Rest;
-use regent_controller::webhook::keeper::{self, Source};
-use regent_controller::webhook::serving::Serving;
+use regent_controller::rest::console::{Console, Oidc, Relay};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use tokio_util::sync::CancellationToken;
 
 use super::args::RestArgs;
-use super::signals::told_to_stop;
+use super::https;
 
 /// A watch that says nothing is ended by the API server before.
 const SILENCE: Duration = Duration::from_secs(295);
 
-/// Ready once there is a certificate.
-struct Health(Arc<Serving>);
-
 pub(crate) async fn run(args: RestArgs) -> anyhow::Result<()> {
     let client = upstream(args.api_server, args.api_server_ca.as_deref())?;
-    let port = Port::open(args.port).await.with_context(|| format!("open the port {}", args.port))?;
-    let health = Port::open(args.http_port).await.with_context(|| format!("open the HTTP port {}", args.http_port))?;
-    let (serving, stop) = (Arc::new(Serving::default()), CancellationToken::new());
-    let source = Source::Files(args.cert_dir);
-    tokio::spawn(keeper::keep(source, Arc::clone(&serving), Arc::new(Pulse::new()), stop.clone()));
-    tokio::spawn(health.serve(None, Arc::new(Health(Arc::clone(&serving))), stop.clone()));
-    let served = tokio::spawn(port.serve(Some(serving.config()?), Arc::new(Rest::new(client)), stop.clone()));
-    told_to_stop()?.await;
-    tracing::info!("stops");
-    stop.cancel();
-    served.await.context("finish open requests")
+    let (rest, console) = (Rest::new(client), args.console);
+    let service: Arc<dyn Service> = match console.gateway.zip(console.gateway_ca) {
+        None => Arc::new(rest),
+        Some((address, ca_file)) => {
+            let oidc = console.oidc_issuer.map(|issuer| Oidc {
+                issuer,
+                client_id: console.oidc_client_id.unwrap_or_default(),
+                redirect_url: console.oidc_redirect_url.unwrap_or_default(),
+                scopes: console.oidc_scopes,
+                directory: console.oidc_dir,
+            });
+            Arc::new(Console { rest, key_file: args.cert_dir.join("tls.key"), relay: Relay { address, ca_file }, oidc })
+        }
+    };
+    https::serve(service, args.port, args.http_port, args.cert_dir).await
 }
 
 /// A client without credentials.
@@ -71,18 +67,4 @@ fn own_cluster() -> anyhow::Result<Uri> {
     let (host, port) = (told("KUBERNETES_SERVICE_HOST")?, told("KUBERNETES_SERVICE_PORT")?);
     let host = if host.contains(':') { format!("[{host}]") } else { host };
     format!("https://{host}:{port}").parse().context("read the API server's address")
-}
-
-// === impl Health ===
-
-impl Service for Health {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
-        let answer = match request.uri().path() {
-            "/healthz" => reply(StatusCode::OK, "text/plain", "ok\n"),
-            "/readyz" if self.0.end().is_some() => reply(StatusCode::OK, "text/plain", "ok\n"),
-            "/readyz" => reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain", "there is no certificate yet\n"),
-            _ => reply(StatusCode::NOT_FOUND, "text/plain", "see /healthz, /readyz\n"),
-        };
-        Box::pin(std::future::ready(answer))
-    }
 }

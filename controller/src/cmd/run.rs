@@ -68,9 +68,10 @@ pub(crate) async fn run(args: RunArgs) -> anyhow::Result<()> {
     tasks.spawn(keeper::keep(source(&args, &clients), Arc::clone(&serving), certificate, stop.clone()));
     let service = Webhook { options, client: clients.acting.clone(), events: events.clone(), metrics: Arc::clone(&metrics) };
     tasks.spawn(webhook.serve(Some(serving.config()?), Arc::new(service), stop.clone()));
-    if let Some(secret) = args.rest_secret.as_ref().filter(|secret| !secret.is_empty()) {
-        // It has no right to Secrets, and reads this one as a file.
-        let hosts = args.rest_hosts.iter().filter(|host| !host.is_empty()).cloned().collect();
+    let rest_hosts = args.rest_hosts.iter().filter(|host| !host.is_empty()).cloned().collect();
+    // These processes cannot write Secrets. They read their certificates as files.
+    for (secret, hosts) in [(&args.rest_secret, rest_hosts), (&args.gateway_secret, vec!["gateway".to_owned()])] {
+        let Some(secret) = secret.as_ref().filter(|secret| !secret.is_empty()) else { continue };
         let store = Store::new(clients.acting.clone(), &args.namespace, secret, hosts, Lives::default());
         let own = Own { store, configuration: None, client: clients.acting.clone() };
         let nobody = (Arc::new(Serving::default()), Arc::new(Pulse::new()));

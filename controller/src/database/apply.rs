@@ -117,6 +117,9 @@ pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Re
             _ => plan = plan.with_failure(&error.to_string(), &now),
         }
     }
+    if seen.view.is_some() {
+        plan.status.audited = super::audit::report(database, &seen.records, &plan.status.audited, &hands.reach).await;
+    }
     tell(client, database, stored.as_ref(), &plan, None).await?;
     Ok(plan.again)
 }

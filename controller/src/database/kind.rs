@@ -10,6 +10,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::inject::NotificationTarget;
+
 /// The desired state of the database. Only `engine` is required.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
@@ -124,6 +126,13 @@ pub struct DatabaseSpec {
     /// Scheduled snapshots of a replica's volume. Default: snapshots only on request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshots: Option<Snapshots>,
+    /// Receivers of notifications about failovers, quorum loss and failed backups. A change starts a rolling update.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 8), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["secret"]))]
+    pub notifications: Vec<NotificationTarget>,
+    /// Whether the agents sample sessions and statements for the console. A change starts a rolling update.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub performance: bool,
     /// Source to bootstrap from: another database, a backup or a backup repository. Default: an empty database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<Origin>,
@@ -286,6 +295,9 @@ pub struct DatabaseStatus {
     /// The last password rotation requested by the annotation regent.dev/new-passwords.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passwords: Option<NewPasswords>,
+    /// The IDs of the entries in the annotation regent.dev/changes that the audit log has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub audited: Vec<String>,
     /// Serving, Redundant, Settled, Recoverable.
     #[serde(default)]
     pub conditions: Vec<Condition>,

@@ -1,12 +1,10 @@
 //! Reads the observed state of one database.
 
+mod reach;
 mod volumes;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
-use futures_util::future::{join, join_all};
-use hyper::StatusCode;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, PersistentVolumeClaim, Pod, Secret, ServiceAccount};
@@ -14,9 +12,8 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::api::{Api, ListParams, ObjectMeta};
 use kube::core::NamespaceResourceScope;
 use kube::{Client, Resource, ResourceExt};
-use regent_core::backup::BackupStatus;
+pub use reach::Reach;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use super::backup::{Backup, Method};
 use super::connection::{self, Account, Told};
@@ -28,10 +25,7 @@ use super::restore::from_snapshot;
 use super::restore::origin::{Found, copy, found};
 use super::template::MAKER;
 use crate::client::{ApiError, call};
-use crate::cluster::agents::{self, AgentError};
-use crate::cluster::members::View;
 use crate::cluster::secrets::password;
-use crate::cluster::trust::Trust;
 use crate::names::{self, ClusterName};
 
 /// Looks at the objects of one namespace.
@@ -40,15 +34,6 @@ pub struct Looker<'a> {
     namespace: String,
     database: &'a Database,
     agent_port: u16,
-}
-
-/// The agents of one cluster, and what opens them.
-pub struct Reach {
-    /// By pod.
-    addresses: BTreeMap<String, IpAddr>,
-    port: u16,
-    trust: Trust,
-    tokens: Vec<String>,
 }
 
 // === impl Looker ===
@@ -111,12 +96,7 @@ impl<'a> Looker<'a> {
             records.iter_mut().flat_map(|backup| super::backup::identity::reconcile(self.database, backup)).collect();
         let (snapshots, planned) = self.snapshots(&mut records).await;
         let secret = self.get::<Secret>(&cluster.shared()).await?;
-        let reach = Reach {
-            addresses: pods.iter().filter_map(address).collect(),
-            port: self.agent_port,
-            trust: Trust::of(self.get::<ConfigMap>(&cluster.shared()).await?.as_ref()),
-            tokens: secret.as_ref().and_then(|secret| text(secret, "token")).map(|all| lines(&all)).unwrap_or_default(),
-        };
+        let reach = Reach::new(&pods, self.agent_port, self.get::<ConfigMap>(&cluster.shared()).await?.as_ref(), secret.as_ref());
         let view = reach.view().await;
         let primary = view.as_ref().and_then(server);
         let backups = match primary.filter(|_| self.database.saves().is_some()) {
@@ -308,10 +288,6 @@ impl<'a> Looker<'a> {
     }
 }
 
-fn address(pod: &Pod) -> Option<(String, IpAddr)> {
-    Some((pod.name_any(), pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?))
-}
-
 fn text(secret: &Secret, key: &str) -> Option<String> {
     String::from_utf8(secret.data.as_ref()?.get(key)?.0.clone()).ok()
 }
@@ -327,63 +303,5 @@ fn told(secret: &Secret) -> Told {
         old_until: Some(noted(connection::OLD_UNTIL)).filter(|until| !until.is_empty()),
         began: noted(connection::BEGAN),
         life: noted(connection::LIFE).parse().unwrap_or_default(),
-    }
-}
-
-/// While a token is changed, there are two.
-fn lines(text: &str) -> Vec<String> {
-    text.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect()
-}
-
-// === impl Reach ===
-
-impl Reach {
-    fn nobody(port: u16) -> Self {
-        Self { addresses: BTreeMap::new(), port, trust: Trust::by(Some("")), tokens: Vec::new() }
-    }
-
-    /// All agents are asked together: one that is silent costs no more than its own deadline.
-    async fn view(&self) -> Option<View> {
-        let answers = self.addresses.iter().map(|(pod, address)| async move {
-            match agents::view(*address, self.port, &self.trust).await {
-                Ok(view) => Some((pod.clone(), view)),
-                Err(error) => {
-                    tracing::debug!(%error, pod, "an agent does not answer");
-                    None
-                }
-            }
-        });
-        View::of_all(join_all(answers).await.into_iter().flatten().collect())
-    }
-
-    async fn backups(&self, pod: &str) -> Option<BackupStatus> {
-        let told = agents::backups(*self.addresses.get(pod)?, self.port, &self.trust).await;
-        told.inspect_err(|error| tracing::debug!(%error, pod, "an agent does not report its backup status")).ok()
-    }
-
-    /// What each agent that answers says of restores.
-    async fn restores(&self) -> BTreeMap<String, restore::Told> {
-        let answers = self.addresses.iter().map(|(pod, address)| async move {
-            let (status, backups) =
-                join(agents::restore(*address, self.port, &self.trust), agents::backups(*address, self.port, &self.trust)).await;
-            let status = match status {
-                Err(AgentError::Refused { status: StatusCode::NOT_FOUND, .. }) => Some(restore::Told::never()),
-                told => told.ok(),
-            };
-            let answers = status.is_some() || backups.is_ok();
-            let told = restore::Told { status, kept: backups.is_ok_and(|backups| backups.kept) };
-            answers.then(|| (pod.clone(), told))
-        });
-        join_all(answers).await.into_iter().flatten().collect()
-    }
-
-    /// Asks the agent of `pod` for a change, by the cluster's own token.
-    ///
-    /// # Errors
-    /// When it refuses, or does not answer.
-    pub async fn ask(&self, pod: &str, path: &str, body: &Value) -> Result<Value, AgentError> {
-        let gone = || AgentError::Broken { address: pod.to_owned(), why: "its pod has no address".to_owned() };
-        let address = *self.addresses.get(pod).ok_or_else(gone)?;
-        agents::change(address, self.port, &self.trust, path, body, self.tokens.iter().cloned()).await
     }
 }

@@ -222,6 +222,7 @@ pub fn plan(database: &Database, seen: &ObservedState, now: &str) -> Plan {
     let waits = seen.records.iter().any(Backup::is_being_made) || restore.as_ref().is_some_and(|restore| !restore.over);
     let (is_busy, is_well) = (waits || steps.iter().any(|step| !step.can_wait()), says.is_none());
     let status = DatabaseStatus {
+        audited: database.status.iter().flat_map(|status| status.audited.clone()).collect(),
         observed_generation: database.metadata.generation.unwrap_or(0),
         version: course.tag,
         data_version: rollout::data_version(database, seen),

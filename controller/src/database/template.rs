@@ -246,6 +246,8 @@ fn annotations(database: &Database, Shape { storage, from, older, had, own_user,
     say("agent-user", own_user.then_some(PREFER_OWN));
     say("settings", Some(&json!({ "durability": spec.durability.as_str() }).to_string()));
     say("server-settings", Some(&json!(Tuned::of(spec, storage, had.as_ref()).values).to_string()));
+    say("notifications", (!spec.notifications.is_empty()).then(|| json!(spec.notifications).to_string()).as_deref());
+    say("performance", spec.performance.then_some("true"));
     if let Some(backup) = database.saves() {
         say("backup-store", Some(&backup.store));
         say("backup-secret", backup.secret.as_deref());

@@ -96,6 +96,9 @@ fn operation(path: &str, (_, method, does, body, status, answer): &Line) -> Valu
         }
         _ => {}
     }
+    if *method != "get" {
+        parameters.push(json!({ "in": "query", "name": "dryRun", "required": false, "schema": { "type": "boolean" } }));
+    }
     let mut operation = json!({
         "summary": does,
         "parameters": parameters,

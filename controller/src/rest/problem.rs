@@ -9,7 +9,7 @@ use crate::http::{Reply, reply};
 
 /// A request that was not fulfilled.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Problem {
+pub(crate) struct Problem {
     status: StatusCode,
     detail: String,
     remedy: &'static str,
@@ -20,24 +20,24 @@ pub(super) struct Problem {
 // === impl Problem ===
 
 impl Problem {
-    pub(super) fn new(status: StatusCode, detail: &str, remedy: &'static str) -> Self {
+    pub(crate) fn new(status: StatusCode, detail: &str, remedy: &'static str) -> Self {
         Self { status, detail: detail.to_owned(), remedy, allows: None }
     }
 
-    pub(super) fn not_found() -> Self {
+    pub(crate) fn not_found() -> Self {
         Self::new(StatusCode::NOT_FOUND, "there is no such path", "GET /openapi.json lists them")
     }
 
-    pub(super) fn not_allowed(methods: &'static str) -> Self {
+    pub(crate) fn not_allowed(methods: &'static str) -> Self {
         let detail = "method not allowed for this path";
         Self { allows: Some(methods), ..Self::new(StatusCode::METHOD_NOT_ALLOWED, detail, "GET /openapi.json lists them") }
     }
 
-    pub(super) fn status(&self) -> StatusCode {
+    pub(crate) fn status(&self) -> StatusCode {
         self.status
     }
 
-    pub(super) fn reply(self) -> Reply {
+    pub(crate) fn reply(self) -> Reply {
         let body = json!({
             "type": "about:blank", "title": self.status.canonical_reason(), "status": self.status.as_u16(),
             "detail": self.detail, "remedy": self.remedy,

@@ -9,14 +9,14 @@ use crate::names::ClusterName;
 
 /// An object of a namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NamespacedName {
-    pub(super) namespace: String,
-    pub(super) name: String,
+pub(crate) struct NamespacedName {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
 }
 
 /// What can be asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Ask {
+pub(crate) enum Ask {
     OpenApi,
     List,
     Make,
@@ -38,7 +38,7 @@ pub(super) enum Ask {
 const LABEL_MAX: usize = 63;
 
 /// Finds it.
-pub(super) fn find(method: &Method, path: &str) -> Result<Ask, Problem> {
+pub(crate) fn find(method: &Method, path: &str) -> Result<Ask, Problem> {
     let parts: Vec<&str> = path.trim_end_matches('/').split('/').skip(1).collect();
     let place = |namespace: &str, name: &str| {
         Ok::<_, Problem>(NamespacedName { namespace: self::namespace(namespace)?, name: self::name(name)? })
@@ -80,7 +80,7 @@ pub(super) fn find(method: &Method, path: &str) -> Result<Ask, Problem> {
 }
 
 /// A name of a database, pod or backup.
-pub(super) fn name(text: &str) -> Result<String, Problem> {
+pub(crate) fn name(text: &str) -> Result<String, Problem> {
     let shown: String = text.chars().take(60).collect();
     let words = format!("'{shown}' is not a valid name");
     ClusterName::parse(text).map(|name| name.to_string()).map_err(|_| {
@@ -89,7 +89,7 @@ pub(super) fn name(text: &str) -> Result<String, Problem> {
 }
 
 /// The name of any object, as others have written it.
-pub(super) fn object_name(text: &str) -> Result<String, Problem> {
+pub(crate) fn object_name(text: &str) -> Result<String, Problem> {
     let good = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let ends = text.bytes().next().is_some_and(good) && text.bytes().last().is_some_and(good);
     if ends && text.len() <= 253 && !text.contains("..") && text.bytes().all(|byte| good(byte) || matches!(byte, b'-' | b'.')) {
@@ -102,9 +102,8 @@ pub(super) fn object_name(text: &str) -> Result<String, Problem> {
     ))
 }
 
-pub(super) fn namespace(text: &str) -> Result<String, Problem> {
-    let good = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    if !text.is_empty() && text.len() <= LABEL_MAX && text.chars().all(good) && !text.starts_with('-') && !text.ends_with('-') {
+pub(crate) fn namespace(text: &str) -> Result<String, Problem> {
+    if crate::names::is_dns_label(text) {
         return Ok(text.to_owned());
     }
     let shown: String = text.chars().take(LABEL_MAX).collect();
@@ -113,7 +112,7 @@ pub(super) fn namespace(text: &str) -> Result<String, Problem> {
 }
 
 /// Takes name and namespace out of a body; what is left are the fields of a Database.
-pub(super) fn place_in(body: &mut Map<String, Value>, default: Option<&str>) -> Result<NamespacedName, Problem> {
+pub(crate) fn place_in(body: &mut Map<String, Value>, default: Option<&str>) -> Result<NamespacedName, Problem> {
     let mut text = |field: &str| body.remove(field).and_then(|value| value.as_str().map(str::to_owned));
     let (given, named) = (text("namespace").or_else(|| default.map(str::to_owned)), text("name"));
     let missing = |field: &str| {
@@ -129,10 +128,20 @@ pub(super) fn place_in(body: &mut Map<String, Value>, default: Option<&str>) -> 
 }
 
 /// The query, decoded. Of a name that comes twice the last one counts.
-pub(super) fn query(text: &str) -> Map<String, Value> {
+pub(crate) fn query(text: &str) -> Map<String, Value> {
     let decoded = |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned();
     let pairs = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     pairs.map(|(name, value)| (decoded(name), json!(decoded(value)))).collect()
+}
+
+/// Accepts the spellings of Kubernetes and of the agent's API too. A dry run that was ignored would be a real change.
+pub(crate) fn is_dry_run(query: &Map<String, Value>) -> Result<bool, Problem> {
+    let given = query.iter().find(|(name, _)| name.replace(['_', '-'], "").eq_ignore_ascii_case("dryrun"));
+    match given.and_then(|(_, value)| value.as_str()) {
+        None | Some("false") => Ok(false),
+        Some("" | "true" | "All") => Ok(true),
+        Some(_) => Err(Problem::new(StatusCode::BAD_REQUEST, "dryRun has an invalid value", "use dryRun=true")),
+    }
 }
 
 #[cfg(test)]

@@ -20,22 +20,23 @@ const WATCH_SECONDS: u32 = 280;
 
 /// A kind that is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Database,
     Backup,
     Secret,
 }
 
 /// With one caller's token.
-pub(super) struct Upstream {
+pub(crate) struct Upstream {
     client: Client,
     token: HeaderValue,
+    dry_run: bool,
 }
 
 // === impl Kind ===
 
 impl Kind {
-    pub(super) fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Database => "Database",
             Self::Backup => "Backup",
@@ -47,13 +48,17 @@ impl Kind {
         if self == Self::Secret { "v1" } else { "regent.dev/v1alpha1" }
     }
 
+    fn plural(self) -> &'static str {
+        match self {
+            Self::Database => "databases",
+            Self::Backup => "backups",
+            Self::Secret => "secrets",
+        }
+    }
+
     /// Of one namespace, or of all.
     fn path(self, namespace: Option<&str>) -> String {
-        let (root, plural) = match self {
-            Self::Database => ("apis", "databases"),
-            Self::Backup => ("apis", "backups"),
-            Self::Secret => ("api", "secrets"),
-        };
+        let (root, plural) = (if self == Self::Secret { "api" } else { "apis" }, self.plural());
         let within = namespace.map(|namespace| format!("/namespaces/{namespace}")).unwrap_or_default();
         format!("/{root}/{}{within}/{plural}", self.version())
     }
@@ -62,16 +67,41 @@ impl Kind {
 // === impl Upstream ===
 
 impl Upstream {
-    pub(super) fn new(client: Client, token: HeaderValue) -> Self {
-        Self { client, token }
+    pub(crate) fn new(client: Client, token: HeaderValue) -> Self {
+        Self { client, token, dry_run: false }
     }
 
-    pub(super) async fn get(&self, kind: Kind, place: &NamespacedName) -> Result<Value, Problem> {
+    /// In a dry run, the API server checks every change and stores none.
+    pub(crate) fn with_dry_run(self, dry_run: bool) -> Self {
+        Self { dry_run, ..self }
+    }
+
+    pub(crate) fn is_dry_run(&self) -> bool {
+        self.dry_run
+    }
+
+    /// The name by which Kubernetes knows the caller.
+    pub(crate) async fn user(&self) -> Result<String, Problem> {
+        let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews".to_owned();
+        let review = self.ask(Method::POST, path, Some(("application/json", &json!({})))).await?;
+        Ok(review["status"]["userInfo"]["username"].as_str().unwrap_or_default().to_owned())
+    }
+
+    /// Whether Kubernetes allows the caller `verb`. An empty namespace or name means all.
+    pub(crate) async fn may(&self, verb: &str, kind: Kind, namespace: &str, name: &str) -> Result<bool, Problem> {
+        let group = kind.version().split_once('/').map_or("", |(group, _)| group);
+        let asked = json!({ "verb": verb, "group": group, "resource": kind.plural(), "namespace": namespace, "name": name });
+        let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews".to_owned();
+        let body = json!({ "spec": { "resourceAttributes": asked } });
+        Ok(self.ask(Method::POST, path, Some(("application/json", &body))).await?["status"]["allowed"] == true)
+    }
+
+    pub(crate) async fn get(&self, kind: Kind, place: &NamespacedName) -> Result<Value, Problem> {
         self.ask(Method::GET, format!("{}/{}", kind.path(Some(&place.namespace)), place.name), None).await
     }
 
     /// The query's `namespace`, `limit` and `continue` count.
-    pub(super) async fn list(&self, kind: Kind, query: &Map<String, Value>) -> Result<Value, Problem> {
+    pub(crate) async fn list(&self, kind: Kind, query: &Map<String, Value>) -> Result<Value, Problem> {
         let limit = match text(query, "limit") {
             Some(limit) => limit.parse::<u32>().ok().filter(|limit| (1..=LIMIT).contains(limit)).ok_or_else(|| {
                 let words = format!("limit must be a number from 1 to {LIMIT}");
@@ -84,7 +114,7 @@ impl Upstream {
     }
 
     /// All of a namespace, page by page.
-    pub(super) async fn all(&self, kind: Kind, namespace: &str) -> Result<Vec<Value>, Problem> {
+    pub(crate) async fn all(&self, kind: Kind, namespace: &str) -> Result<Vec<Value>, Problem> {
         let (mut query, mut all) = (Map::from_iter([("namespace".to_owned(), json!(namespace))]), Vec::new());
         for _ in 0..PAGES {
             let mut page = self.list(kind, &query).await?;
@@ -99,7 +129,7 @@ impl Upstream {
     }
 
     /// `body` is all but kind and name. Fields that the kind does not have are refused.
-    pub(super) async fn create(&self, kind: Kind, place: &NamespacedName, mut body: Value) -> Result<Value, Problem> {
+    pub(crate) async fn create(&self, kind: Kind, place: &NamespacedName, mut body: Value) -> Result<Value, Problem> {
         body["apiVersion"] = json!(kind.version());
         body["kind"] = json!(kind.as_str());
         let owners = body["metadata"]["ownerReferences"].take();
@@ -108,18 +138,18 @@ impl Upstream {
         self.ask(Method::POST, path, Some(("application/json", &body))).await
     }
 
-    pub(super) async fn patch(&self, kind: Kind, place: &NamespacedName, patch: &Value) -> Result<Value, Problem> {
+    pub(crate) async fn patch(&self, kind: Kind, place: &NamespacedName, patch: &Value) -> Result<Value, Problem> {
         let options = "fieldValidation=Strict&fieldManager=regent-rest";
         let path = format!("{}/{}?{options}", kind.path(Some(&place.namespace)), place.name);
         self.ask(Method::PATCH, path, Some(("application/merge-patch+json", patch))).await
     }
 
-    pub(super) async fn delete(&self, kind: Kind, place: &NamespacedName) -> Result<Value, Problem> {
+    pub(crate) async fn delete(&self, kind: Kind, place: &NamespacedName) -> Result<Value, Problem> {
         self.ask(Method::DELETE, format!("{}/{}", kind.path(Some(&place.namespace)), place.name), None).await
     }
 
     /// What happens to databases, from `since` on; without it also what there is.
-    pub(super) async fn watch(
+    pub(crate) async fn watch(
         &self,
         query: &Map<String, Value>,
         since: Option<&str>,
@@ -131,8 +161,11 @@ impl Upstream {
         Ok(call("watch databases", self.client.request_events::<Value>(request)).await?)
     }
 
-    async fn ask(&self, method: Method, path: String, body: Option<(&'static str, &Value)>) -> Result<Value, Problem> {
+    async fn ask(&self, method: Method, mut path: String, body: Option<(&'static str, &Value)>) -> Result<Value, Problem> {
         let what = format!("{method} {}", path.split('?').next().unwrap_or_default());
+        if self.dry_run && method != Method::GET {
+            path += if path.contains('?') { "&dryRun=All" } else { "?dryRun=All" };
+        }
         let request = self.request(method, path, body)?;
         Ok(call(what, self.client.request::<Value>(request)).await?)
     }

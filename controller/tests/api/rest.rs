@@ -14,7 +14,7 @@ use kube::config::AuthInfo;
 use kube::{Client, ResourceExt};
 use regent_controller::database::kind::Database;
 use regent_controller::database::switch::SWITCHOVER;
-use regent_controller::http::Port;
+use regent_controller::http::{Port, Service};
 use regent_controller::rest::Rest;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -24,14 +24,14 @@ use super::database::world_with_kind;
 use super::support::{World, config, from, until};
 
 /// One who asks.
-struct Asker {
-    port: u16,
-    token: String,
+pub(super) struct Asker {
+    pub(super) port: u16,
+    pub(super) token: String,
 }
 
 impl Asker {
     /// Status and body.
-    async fn ask(&self, method: &str, path: &str, body: impl ToString) -> (u16, Value) {
+    pub(super) async fn ask(&self, method: &str, path: &str, body: impl ToString) -> (u16, Value) {
         let mut answer = self.begin(method, path, body.to_string()).await;
         let status = answer.status().as_u16();
         let bytes = answer.body_mut().collect().await.unwrap().to_bytes();
@@ -50,7 +50,7 @@ impl Asker {
 }
 
 /// The namespace's own account, which may do everything with databases and nothing else.
-async fn token(world: &World) -> String {
+pub(super) async fn token(world: &World) -> String {
     let verbs = ["get", "list", "watch", "create", "patch", "delete"];
     let role =
         json!({ "metadata": { "name": "edit" }, "rules": [{ "apiGroups": ["regent.dev"], "resources": ["*"], "verbs": verbs }] });
@@ -67,13 +67,17 @@ async fn token(world: &World) -> String {
     made.status.unwrap().token
 }
 
-/// A process that has nobody's credentials.
-async fn serve(stop: CancellationToken) -> u16 {
+/// A client that has nobody's credentials.
+pub(super) async fn anonymous() -> Client {
     let mut config = config().await;
     config.auth_info = AuthInfo::default();
+    Client::try_from(config).unwrap()
+}
+
+pub(super) async fn serve(service: impl Service, stop: CancellationToken) -> u16 {
     let port = Port::open(0).await.unwrap();
     let number = port.number().unwrap();
-    tokio::spawn(port.serve(None, Arc::new(Rest::new(Client::try_from(config).unwrap())), stop));
+    tokio::spawn(port.serve(None, Arc::new(service), stop));
     number
 }
 
@@ -81,7 +85,7 @@ async fn serve(stop: CancellationToken) -> u16 {
 async fn whoever_may_edit_databases_makes_them_by_http_and_nobody_else() {
     let Some(world) = world_with_kind().await else { return };
     let stop = CancellationToken::new();
-    let port = serve(stop.clone()).await;
+    let port = serve(Rest::new(anonymous().await), stop.clone()).await;
     let (me, space) = (Asker { port, token: token(&world).await }, &world.namespace);
     let (all, one) = ("/api/v1/databases", format!("/api/v1/databases/{space}/shop"));
     until("the rights are in force", async || {
@@ -94,6 +98,8 @@ async fn whoever_may_edit_databases_makes_them_by_http_and_nobody_else() {
         assert_eq!((status, problem["status"].as_u64(), problem["remedy"].is_string()), (expected, Some(401), true), "{problem}");
     }
     let wish = json!({ "namespace": space, "name": "shop", "engine": "postgres" });
+    assert_eq!(me.ask("POST", &format!("{all}?dryRun=true"), &wish).await.0, 201);
+    assert_eq!(me.ask("GET", &one, "").await.0, 404, "a dry run creates nothing");
     let (status, made) = me.ask("POST", all, &wish).await;
     assert_eq!((status, &made["members"], &made["name"]), (201, &json!(3), &json!("shop")), "{made}");
     assert_eq!(me.ask("POST", all, &wish).await.0, 200, "sent twice, made once");
@@ -137,6 +143,9 @@ async fn whoever_may_edit_databases_makes_them_by_http_and_nobody_else() {
     let first = events.body_mut().frame().await.unwrap().unwrap().into_data().unwrap();
     let first = String::from_utf8(first.to_vec()).unwrap();
     assert!(first.starts_with("event: changed\nid: ") && first.contains("\"name\":\"shop\""), "{first}");
+    for (query, expected) in [("dryRun=true", 202), ("dry_run", 202), ("dryRun=maybe", 400)] {
+        assert_eq!(me.ask("DELETE", &format!("{one}?{query}"), "").await.0, expected, "{query}");
+    }
     assert_eq!(me.ask("DELETE", &one, "").await.0, 202);
     stop.cancel();
 }

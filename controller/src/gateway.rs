@@ -1,0 +1,114 @@
+//! The web console's way to the agents of a `Database`.
+//!
+//! Kubernetes users have no agent tokens. The gateway asks the API server who the caller is and what the caller may do with the
+//! `Database`. Then it calls the agent with the cluster's token, and names the caller for the audit log.
+//!
+//! It is a process of its own, so that the REST service needs no rights and browsers cannot slow the reconciler.
+
+mod access;
+mod cache;
+mod cluster;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cache::Cache;
+use cluster::Cluster;
+use futures_util::future::BoxFuture;
+use hyper::body::Incoming;
+use hyper::header::HeaderValue;
+use hyper::{Request, StatusCode};
+use kube::Client;
+use regent_access::Identity;
+use regent_journal::cluster::Query;
+use ring::digest::{SHA256, digest};
+use serde_json::json;
+use tokio::sync::Semaphore;
+
+use crate::database::audit::now_ms;
+use crate::http::{Reply, Service, reply};
+use crate::rest::problem::Problem;
+use crate::rest::upstream::Upstream;
+use crate::rest::{bearer, json_reply, read, route};
+
+/// The deadline of a request.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
+/// A revoked right or token works this much longer.
+const RIGHTS_TTL: Duration = Duration::from_secs(5);
+/// A new pod is found this much later.
+const PODS_TTL: Duration = Duration::from_secs(2);
+/// Journals are held in memory while they are merged.
+const JOURNAL_READERS: usize = 2;
+
+/// Answers `/api/clusters` and `/api/namespaces`.
+pub struct Gateway {
+    own: Client,
+    anonymous: Client,
+    watched: Vec<String>,
+    identities: Cache<Identity>,
+    clusters: Cache<Arc<Cluster>>,
+    journal_readers: Semaphore,
+}
+
+impl Service for Gateway {
+    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
+        Box::pin(async move { Box::pin(self.route(request)).await.unwrap_or_else(Problem::reply) })
+    }
+
+    fn timeout(&self) -> Duration {
+        TIMEOUT
+    }
+}
+
+impl Gateway {
+    /// `anonymous` must have no credentials, because it carries those of callers. An empty `watched` means all namespaces.
+    #[must_use]
+    pub fn new(own: Client, anonymous: Client, watched: Vec<String>) -> Self {
+        let (identities, clusters) = (Cache::new(RIGHTS_TTL), Cache::new(PODS_TTL));
+        Self { own, anonymous, watched, identities, clusters, journal_readers: Semaphore::new(JOURNAL_READERS) }
+    }
+
+    async fn route(&self, request: Request<Incoming>) -> Result<Reply, Problem> {
+        let (head, body) = request.into_parts();
+        let (body, token) = (read(body).await?.into(), bearer(&head.headers)?);
+        let (path, query) = (head.uri.path().splitn(8, '/').skip(1).collect::<Vec<_>>(), head.uri.query().unwrap_or_default());
+        let value = match path[..] {
+            ["api", "namespaces"] => access::namespaces(&self.caller(&token), &self.own, &self.watched).await?,
+            ["api", "namespaces", namespace] => json!(self.identify(&token, &route::namespace(namespace)?, "").await?),
+            ["api", "clusters", namespace, name, ref below @ ..] => {
+                let (namespace, name) = (&route::namespace(namespace)?, &route::name(name)?);
+                let caller = self.identify(&token, namespace, name).await?;
+                let cluster =
+                    self.clusters.get(format!("{namespace}/{name}"), Box::pin(Cluster::find(&self.own, namespace, name)));
+                match *below {
+                    ["session"] | ["members", _, "whoami"] => json!(caller),
+                    ["members"] => cluster.await?.members(),
+                    [page @ ("audit" | "report")] => return self.read_journals(&*cluster.await?, page, query).await,
+                    ["members", pod, path] => {
+                        return cluster.await?.forward(&caller, pod, &head, &format!("/{path}"), &body).await;
+                    }
+                    _ => return Err(Problem::not_found()),
+                }
+            }
+            _ => return Err(Problem::not_found()),
+        };
+        Ok(json_reply(StatusCode::OK, &value))
+    }
+
+    fn caller(&self, token: &HeaderValue) -> Upstream {
+        Upstream::new(self.anonymous.clone(), token.clone())
+    }
+
+    async fn identify(&self, token: &HeaderValue, namespace: &str, name: &str) -> Result<Identity, Problem> {
+        let key = format!("{namespace}/{name}/{}", hex::encode(digest(&SHA256, token.as_bytes())));
+        self.identities.get(key, Box::pin(access::identify(&self.caller(token), namespace, name))).await
+    }
+
+    async fn read_journals(&self, cluster: &Cluster, page: &str, query: &str) -> Result<Reply, Problem> {
+        let query = Query::parse(page, query).map_err(|why| Problem::new(StatusCode::BAD_REQUEST, &why, "correct it"))?;
+        let (_turn, asked_ms) = (self.journal_readers.acquire().await, now_ms());
+        let journals = cluster.journals(query.period.start).await?;
+        let (media_type, body) = query.answer(journals, asked_ms);
+        Ok(reply(StatusCode::OK, media_type, body))
+    }
+}

@@ -1,0 +1,89 @@
+//! Derives a caller's role from Kubernetes RBAC.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::{try_join_all, try_join4};
+use hyper::{Method, StatusCode};
+use kube::api::{Api, ListParams};
+use kube::{Client, ResourceExt as _};
+use regent_access::{Identity, Role};
+use serde_json::{Value, json};
+
+use crate::client::call;
+use crate::database::kind::Database;
+use crate::names::ClusterName;
+use crate::rest::problem::Problem;
+use crate::rest::upstream::{Kind, Upstream};
+
+const REVIEWS_AT_ONCE: usize = 16;
+const READS: [&str; 8] =
+    ["/cluster", "/backups", "/restore", "/endpoints", "/notifications", "/performance", "/resources", "/logs"];
+const CHANGES: [&str; 6] = ["/switchover", "/pause", "/resume", "/backups", "/restore", "/notifications/test"];
+
+/// The caller's role for one database, or for the whole namespace if `name` is empty.
+///
+/// An admin can read the cluster's token anyway. An operator can already request or undo the same through the `Database`.
+pub(super) async fn identify(caller: &Upstream, namespace: &str, name: &str) -> Result<Identity, Problem> {
+    let secret = ClusterName::parse(name).map(|cluster| cluster.shared()).unwrap_or_default();
+    let (user, reads, edits, has_token) = try_join4(
+        caller.user(),
+        caller.may("get", Kind::Database, namespace, name),
+        caller.may("patch", Kind::Database, namespace, name),
+        caller.may("get", Kind::Secret, namespace, &secret),
+    )
+    .await?;
+    let role = match (reads, edits, has_token) {
+        (true, true, true) => Role::Admin,
+        (true, true, false) => Role::Operate,
+        (true, false, _) => Role::View,
+        (false, ..) => {
+            let detail = format!("{user} cannot read databases in the namespace {namespace}");
+            return Err(Problem::new(StatusCode::FORBIDDEN, &detail, "ask for the role regent-view there"));
+        }
+    };
+    Ok(Identity { name: user, role })
+}
+
+/// The least role for a request to an agent. `None` if the console has no use for it.
+pub(super) fn needed(method: &Method, path: &str, take_over: bool) -> Option<Role> {
+    match *method {
+        Method::GET if READS.contains(&path) => Some(Role::to_read(path)),
+        Method::POST if CHANGES.contains(&path) => Some(Role::to_change(path, take_over)),
+        _ => None,
+    }
+}
+
+/// Where the caller may list databases. A tenant cannot list namespaces, so the gateway tries those that it knows of.
+pub(super) async fn namespaces(caller: &Upstream, own: &Client, watched: &[String]) -> Result<Value, Problem> {
+    let (user, all) = (caller.user().await?, caller.may("list", Kind::Database, "", "").await?);
+    let mut known: BTreeSet<String> = watched.iter().cloned().collect();
+    if watched.is_empty() {
+        let (api, everything) = (Api::<Database>::all(own.clone()), ListParams::default());
+        known.extend(call("list databases", api.list_metadata(&everything)).await?.iter().filter_map(|found| found.namespace()));
+        known
+            .extend(user.strip_prefix("system:serviceaccount:").and_then(|account| account.split(':').next()).map(str::to_owned));
+    }
+    if all {
+        return Ok(json!({ "all": watched.is_empty(), "namespaces": known }));
+    }
+    let (known, mut allowed) = (Vec::from_iter(known), Vec::new());
+    for batch in known.chunks(REVIEWS_AT_ONCE) {
+        let verdicts = try_join_all(batch.iter().map(|namespace| caller.may("list", Kind::Database, namespace, ""))).await?;
+        allowed.extend(batch.iter().zip(verdicts).filter_map(|(namespace, may)| may.then_some(namespace)));
+    }
+    Ok(json!({ "all": false, "namespaces": allowed }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_listed_paths_are_forwarded_and_no_change_is_for_viewers() {
+        assert!(CHANGES.iter().all(|path| needed(&Method::POST, path, false) > Some(Role::View)));
+        assert_eq!(needed(&Method::GET, "/logs", false), Some(Role::Admin));
+        for (method, path) in [(Method::GET, "/logs/"), (Method::POST, "/journal"), (Method::DELETE, "/backups")] {
+            assert_eq!(needed(&method, path, false), None, "{method} {path}");
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! The OpenID Connect authorization code flow, with PKCE.
+//!
+//! The result is an ID token. This process grants nothing for it: the API server verifies its signature and expiry at each use.
+
+use std::fmt::Display;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use http_body_util::{BodyExt as _, Limited};
+use hyper::StatusCode;
+use hyper::header::CONTENT_TYPE;
+use reqwest::redirect::Policy;
+use reqwest::{Client, RequestBuilder, Url};
+use ring::digest::{SHA256, digest};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::{ClientConfig, RootCertStore};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::rest::problem::Problem;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const REPLY_MAX: usize = 256 << 10;
+
+/// The console as a client of an identity provider.
+pub struct Oidc {
+    /// The issuer's URL, exactly as its tokens have it.
+    pub issuer: String,
+    /// The client ID, which the API server must accept as an audience.
+    pub client_id: String,
+    /// The console's own URL.
+    pub redirect_url: String,
+    /// Separated by spaces.
+    pub scopes: String,
+    /// Holds the optional files `client-secret` and `ca.crt`.
+    pub directory: Option<PathBuf>,
+}
+
+/// The secrets of one login attempt.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Flow {
+    state: String,
+    nonce: String,
+    verifier: String,
+}
+
+#[derive(Default)]
+pub(super) struct Login {
+    pub(super) token: String,
+    pub(super) refresh_token: Option<String>,
+    pub(super) lifetime_s: u64,
+}
+
+impl Oidc {
+    /// Returns the URL of the provider's login page.
+    pub(super) async fn begin(&self) -> Result<(String, Flow), Problem> {
+        let [state, nonce, verifier] = rand::random::<[[u8; 32]; 3]>().map(|bytes| URL_SAFE_NO_PAD.encode(bytes));
+        let mut url = self.discover(&self.client().await?, "authorization_endpoint").await?;
+        url.query_pairs_mut().extend_pairs([
+            ("response_type", "code"),
+            ("client_id", &self.client_id),
+            ("redirect_uri", &self.redirect_url),
+            ("scope", &self.scopes),
+            ("state", &state),
+            ("nonce", &nonce),
+            ("code_challenge", &URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()))),
+            ("code_challenge_method", "S256"),
+        ]);
+        Ok((url.into(), Flow { state, nonce, verifier }))
+    }
+
+    pub(super) async fn finish(&self, flow: &Flow, code: &str, state: &str) -> Result<Login, Problem> {
+        if state != flow.state {
+            return Err(refused("the reply belongs to another login attempt"));
+        }
+        let grant = [
+            ("grant_type", "authorization_code"),
+            ("code", code),
+            ("redirect_uri", &self.redirect_url),
+            ("code_verifier", &flow.verifier),
+        ];
+        self.check(&self.exchange(&grant).await?, Some(&flow.nonce))
+    }
+
+    pub(super) async fn refresh(&self, refresh_token: String) -> Result<Login, Problem> {
+        let reply = self.exchange(&[("grant_type", "refresh_token"), ("refresh_token", &refresh_token)]).await?;
+        let mut login = self.check(&reply, None)?;
+        // Not every provider rotates it.
+        login.refresh_token.get_or_insert(refresh_token);
+        Ok(login)
+    }
+
+    fn check(&self, reply: &Value, nonce: Option<&str>) -> Result<Login, Problem> {
+        let token = reply["id_token"].as_str().ok_or_else(|| refused("the identity provider sent no ID token"))?;
+        let payload = token.split('.').nth(1).and_then(|payload| URL_SAFE_NO_PAD.decode(payload).ok());
+        let claims: Value = serde_json::from_slice(&payload.unwrap_or_default()).unwrap_or_default();
+        let mut audiences = claims["aud"].as_array().into_iter().flatten().chain([&claims["aud"]]);
+        let is_ours = claims["iss"] == self.issuer && audiences.any(|audience| *audience == self.client_id);
+        if !is_ours || nonce.is_some_and(|nonce| claims["nonce"] != nonce) {
+            return Err(refused("the ID token has another issuer, audience or nonce"));
+        }
+        let [issued, expires] = ["iat", "exp"].map(|name| claims[name].as_u64().unwrap_or(0));
+        let refresh_token = reply["refresh_token"].as_str().map(str::to_owned);
+        Ok(Login { token: token.to_owned(), refresh_token, lifetime_s: expires.saturating_sub(issued) })
+    }
+
+    async fn exchange(&self, grant: &[(&str, &str)]) -> Result<Value, Problem> {
+        let (client, secret) = (self.client().await?, self.file("client-secret").await);
+        let mut request = client.post(self.discover(&client, "token_endpoint").await?);
+        let mut fields = grant.to_vec();
+        match secret.trim() {
+            "" => fields.push(("client_id", &self.client_id)),
+            // RFC 6749, section 2.3.1.
+            secret => {
+                let [id, secret] = [self.client_id.as_str(), secret]
+                    .map(|text| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>());
+                request = request.basic_auth(id, Some(secret));
+            }
+        }
+        let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+        fetch(request.header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(body)).await
+    }
+
+    async fn discover(&self, client: &Client, endpoint: &str) -> Result<Url, Problem> {
+        let metadata =
+            fetch(client.get(format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/')))).await?;
+        if metadata["issuer"] != self.issuer {
+            return Err(unavailable(format!("it calls its issuer {}", metadata["issuer"])));
+        }
+        let url = metadata[endpoint].as_str().and_then(|url| Url::parse(url).ok()).filter(|url| url.scheme() == "https");
+        url.ok_or_else(|| unavailable(format!("it has no {endpoint} with https")))
+    }
+
+    async fn client(&self) -> Result<Client, Problem> {
+        let ca = self.file("ca.crt").await;
+        let mut roots: RootCertStore = webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect();
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca.as_bytes()).flatten());
+        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let tls =
+            tls.with_safe_default_protocol_versions().map_err(unavailable)?.with_root_certificates(roots).with_no_client_auth();
+        Client::builder()
+            .tls_backend_preconfigured(tls)
+            .https_only(true)
+            .redirect(Policy::none())
+            .timeout(TIMEOUT)
+            .build()
+            .map_err(unavailable)
+    }
+
+    /// Empty if there is none. It is read for each login, so a rotation needs no restart.
+    async fn file(&self, name: &str) -> String {
+        let Some(directory) = &self.directory else { return String::new() };
+        tokio::fs::read_to_string(directory.join(name)).await.unwrap_or_default()
+    }
+}
+
+async fn fetch(request: RequestBuilder) -> Result<Value, Problem> {
+    let reply = request.send().await.map_err(|error| unavailable(format!("{:#}", anyhow::Error::new(error))))?;
+    let status = reply.status();
+    let bytes = Limited::new(reqwest::Body::from(reply), REPLY_MAX).collect().await.map_err(unavailable)?.to_bytes();
+    let body: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    let error = body["error_description"].as_str().or_else(|| body["error"].as_str());
+    match (status.as_u16(), error) {
+        (200, _) => Ok(body),
+        (400 | 401 | 403, Some(error)) => Err(refused(&format!("the identity provider refuses the login: {error}"))),
+        _ => Err(unavailable(format!("it answered {status}"))),
+    }
+}
+
+fn refused(why: &str) -> Problem {
+    Problem::new(StatusCode::UNAUTHORIZED, why, "log in again")
+}
+
+fn unavailable(why: impl Display) -> Problem {
+    let remedy = "log in with a token, and check the provider and the chart's console.oidc";
+    Problem::new(StatusCode::BAD_GATEWAY, &format!("cannot use the identity provider: {why}"), remedy)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_id_token_must_be_for_this_client_and_login() {
+        let [issuer, client_id, redirect_url, scopes] = ["https://id", "regent", "", ""].map(str::to_owned);
+        let oidc = Oidc { issuer, client_id, redirect_url, scopes, directory: None };
+        for (claim, value, is_valid) in [
+            ("aud", json!("regent"), true),
+            ("aud", json!(["other", "regent"]), true),
+            ("aud", json!("other"), false),
+            ("iss", json!("https://id/"), false),
+            ("nonce", json!(null), false),
+        ] {
+            let mut claims = json!({ "iss": "https://id", "aud": "regent", "nonce": "n" });
+            claims[claim] = value;
+            let reply = json!({ "id_token": format!("header.{}.signature", URL_SAFE_NO_PAD.encode(claims.to_string())) });
+            assert_eq!(oidc.check(&reply, Some("n")).is_ok(), is_valid, "{claims}");
+        }
+    }
+}

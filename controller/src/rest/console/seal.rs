@@ -1,0 +1,69 @@
+//! Encrypts what the browser holds for the server. So replicas share no state, and the page stores no Kubernetes token.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use hyper::StatusCode;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce};
+use ring::hkdf::{HKDF_SHA256, Salt};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use crate::rest::problem::Problem;
+
+/// Distinguishes a session from a Kubernetes token.
+pub(super) const PREFIX: &str = "regent~";
+
+/// A value opens only for the purpose that it was closed for.
+#[derive(Clone, Copy)]
+pub(super) enum Purpose {
+    Session = 0,
+    Renewal = 1,
+    Flow = 2,
+}
+
+pub(super) struct Seal(LessSafeKey);
+
+impl Seal {
+    pub(super) fn derive(secret: &[u8]) -> Self {
+        let extracted = Salt::new(HKDF_SHA256, b"regent console session").extract(secret);
+        Self(LessSafeKey::new(extracted.expand(&[], &CHACHA20_POLY1305).expect("HKDF can produce one key").into()))
+    }
+
+    pub(super) fn close(&self, purpose: Purpose, value: &impl Serialize, ends_ms: u64) -> String {
+        let (nonce, mut bytes) = (rand::random::<[u8; NONCE_LEN]>(), json!([value, ends_ms]).to_string().into_bytes());
+        self.0
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from([purpose as u8]), &mut bytes)
+            .expect("a token is far below the cipher's size limit");
+        format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode([&nonce[..], &bytes].concat()))
+    }
+
+    /// The value and its expiry.
+    pub(super) fn open<T: DeserializeOwned>(&self, purpose: Purpose, text: &str, now_ms: u64) -> Result<(T, u64), Problem> {
+        let valid = self.decrypt(purpose, text).filter(|(_, ends_ms)| now_ms < *ends_ms);
+        valid.ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "the login has expired", "log in again"))
+    }
+
+    fn decrypt<T: DeserializeOwned>(&self, purpose: Purpose, text: &str) -> Option<(T, u64)> {
+        let mut bytes = URL_SAFE_NO_PAD.decode(text.strip_prefix(PREFIX)?).ok()?;
+        let (nonce, sealed) = bytes.split_first_chunk_mut()?;
+        let plain = self.0.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from([purpose as u8]), sealed).ok()?;
+        serde_json::from_slice(plain).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_opens_only_whole_in_time_and_with_its_key_and_purpose() {
+        let closed = Seal::derive(b"a").close(Purpose::Session, &7, 100);
+        let open = |key: &[u8], purpose, text: &str, now_ms| Seal::derive(key).open::<u8>(purpose, text, now_ms).ok();
+        assert_eq!(open(b"a", Purpose::Session, &closed, 99), Some((7, 100)));
+        assert_eq!(open(b"a", Purpose::Session, &closed, 100), None);
+        assert_eq!(open(b"a", Purpose::Renewal, &closed, 0), None);
+        assert_eq!(open(b"b", Purpose::Session, &closed, 0), None);
+        assert!((0..closed.len()).all(|length| open(b"a", Purpose::Session, &closed[..length], 0).is_none()));
+    }
+}
