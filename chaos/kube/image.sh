@@ -58,6 +58,7 @@ prepare() {
 compile() {
   local variable=${target//-/_} packages=(-p regent -p regentctl)
   [ ! -e "$top/controller/Cargo.toml" ] || packages+=(-p regent-controller)
+  "$top/agent/console/build.sh" >&2
   say "compiling for $target (some minutes the first time)"
   (
     cd "$top"
