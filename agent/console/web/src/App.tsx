@@ -1,98 +1,152 @@
-import { Link, Route, Router, Switch, useLocation } from "wouter";
+import { memo } from "react";
+import { Route, Router, Switch, useLocation } from "wouter";
 import { useHashLocation } from "wouter/use-hash-location";
-import { logOut } from "./api/client";
-import { ClusterProvider, useCluster } from "./api/cluster";
-import { useSession } from "./api/session";
-import type { Login } from "./api/types";
+import { hasStatus } from "./api/client";
+import { ClusterContext, useLiveCluster } from "./api/cluster";
+import { DatabaseContext, databasePath, useDatabase } from "./api/databases";
+import { DATABASE_ROUTE, mode } from "./api/mode";
+import { useReading } from "./api/queries";
+import { RoleContext, useSession } from "./api/session";
+import type { Database, DatabaseName, Role } from "./api/types";
+import { BACK, DATABASE_PAGES, HOST_PAGES, LIST, type Screen } from "./menu";
+import type { Cluster } from "./model/cluster";
+import { fullName, product, stateOf } from "./model/databases";
 import { ago, ENGINES } from "./model/format";
 import { health } from "./model/health";
-import { Audit } from "./pages/Audit";
-import { Backups } from "./pages/backups/Backups";
-import { Connect } from "./pages/Connect";
+import { Databases } from "./pages/databases/Databases";
+import { Offline, StateBadge } from "./pages/databases/Status";
 import { LoginDialog, LoginPage } from "./pages/Login";
-import { Notifications } from "./pages/Notifications";
-import { Overview } from "./pages/overview/Overview";
-import { SlaReport } from "./pages/SlaReport";
-import { Timeline } from "./pages/Timeline";
-import { Badge } from "./ui/feedback";
+import { Shell } from "./Shell";
+import { Boundary } from "./ui/Boundary";
+import { Badge, ErrorNotice, Pending } from "./ui/feedback";
 import { Page } from "./ui/layout";
-
-const PAGES = [
-  { path: "/", title: "Overview", component: Overview, icon: "M9 3h6v6H9zM3 15h6v6H3zM15 15h6v6h-6zM12 9v3M6 15v-3h12v3" },
-  { path: "/timeline", title: "Timeline", component: Timeline, icon: "M3 4v16M7 7h6M10 12h8M15 17h6" },
-  { path: "/backups", title: "Backups", component: Backups, icon: "M3 4h18v5H3zM5 9v11h14V9M10 13h4" },
-  { path: "/connect", title: "Connect", component: Connect, icon: "M4 6l6 6-6 6M13 18h7" },
-  { path: "/audit", title: "Audit log", component: Audit, icon: "M5 3h14v18H5zM9 8h6M9 12h6M9 16h3" },
-  { path: "/report", title: "SLA report", component: SlaReport, icon: "M3 20h18M7 16v-5M12 16V5M17 16V8" },
-  { path: "/notifications", title: "Notifications", component: Notifications, icon: "M4 17h16l-2-3V9A6 6 0 0 0 6 9v5zM10 21h4" },
-];
 
 export function App({ linkError }: { linkError?: Error }) {
   const session = useSession();
   if (!session) return <LoginPage linkError={linkError} />;
   return (
     <Router hook={useHashLocation}>
-      <ClusterProvider>
-        <div className="shell">
-          <TopBar login={session} />
-          <Navigation />
-          <main className="stack">
-            <Switch>
-              {PAGES.map(({ path, component }) => (
-                <Route key={path} path={path} component={component} />
-              ))}
-              <Route>
-                <Page title="Page not found">Choose a page from the menu.</Page>
-              </Route>
-            </Switch>
-          </main>
-        </div>
-      </ClusterProvider>
+      <RoleContext value={session.role}>{mode.kubernetes ? <Kubernetes key={session.name} /> : <Host />}</RoleContext>
       {session.expired && <LoginDialog />}
     </Router>
   );
 }
 
-function Navigation() {
-  const [current] = useLocation();
+function Host() {
+  const { cluster, error } = useLiveCluster();
+  const page = usePage(HOST_PAGES);
+  if (!cluster) {
+    return (
+      <main className="centered">
+        <h1>{error ? "No member answers" : "Connecting"}</h1>
+        <Pending error={error} />
+      </main>
+    );
+  }
   return (
-    <nav>
-      <p className="brand">
-        <img src="icon.svg" alt="" /> Regent
-      </p>
-      {PAGES.map(({ path, title, icon }) => (
-        <Link key={path} href={path} aria-current={path === current && "page"}>
-          <svg viewBox="0 0 24 24" aria-hidden>
-            <path d={icon} />
-          </svg>
-          {title}
-        </Link>
-      ))}
-      <a className="licenses" href="licenses.txt">
-        Third-party licenses
-      </a>
-    </nav>
+    <Shell
+      menu={HOST_PAGES}
+      name={cluster.view.name}
+      detail={<Health product={ENGINES[cluster.view.engine]} cluster={cluster} />}
+    >
+      <ClusterContext value={cluster}>
+        <Content page={page} />
+      </ClusterContext>
+    </Shell>
   );
 }
 
-function TopBar({ login }: { login: Login }) {
-  const cluster = useCluster();
+/** The keys, here and above, discard all state when the user or the database changes. */
+function Kubernetes() {
+  return (
+    <Switch>
+      <Route<DatabaseName> path={DATABASE_ROUTE} nest>
+        {(id) => <OpenDatabase key={fullName(id)} id={id} />}
+      </Route>
+      <Route>
+        <Shell menu={[LIST]} name="Kubernetes">
+          <Databases />
+        </Shell>
+      </Route>
+    </Switch>
+  );
+}
+
+function OpenDatabase({ id }: { id: DatabaseName }) {
+  const { data, error } = useReading<Database>(databasePath(id), 2000);
+  const access = useReading<{ role: Role }>(`/namespaces/${id.namespace}`, 15_000);
+  if (!data || !access.data || hasStatus(error, 404)) {
+    return (
+      <Shell menu={[BACK]} name={fullName(id)}>
+        <Page title={hasStatus(error, 404) ? "Database not found" : hasStatus(error, 403) ? "No access" : id.name}>
+          <Pending error={error ?? access.error} />
+        </Page>
+      </Shell>
+    );
+  }
+  return (
+    <DatabaseContext key={data.created} value={data}>
+      <RoleContext value={access.data.role}>
+        <DatabasePages statusError={error} />
+      </RoleContext>
+    </DatabaseContext>
+  );
+}
+
+function DatabasePages({ statusError }: { statusError?: Error }) {
+  const database = useDatabase();
+  const live = useLiveCluster();
+  const page = usePage(DATABASE_PAGES);
+  // A cluster has no quorum while it bootstraps or shuts down, and that is no outage.
+  const expected = ["Starting", "Stopped"].includes(stateOf(database)) && !live.cluster?.primary?.writable;
+  const cluster = expected && page?.path !== "/logs" ? undefined : live.cluster;
+  const detail = cluster ? (
+    <Health product={product(database)} cluster={cluster} />
+  ) : (
+    <>
+      <span className="muted">{product(database)}</span>
+      {live.error && stateOf(database) === "Healthy" ? (
+        <Badge tone="bad">Status unknown</Badge>
+      ) : (
+        <StateBadge database={database} />
+      )}
+    </>
+  );
+  return (
+    <Shell menu={[BACK, ...DATABASE_PAGES]} name={fullName(database)} detail={detail}>
+      <ErrorNotice error={statusError} />
+      <ClusterContext value={cluster}>
+        {cluster || !page || page.offline ? <Content page={page} /> : <Offline title={page.title} error={live.error} />}
+      </ClusterContext>
+    </Shell>
+  );
+}
+
+function usePage(pages: Screen[]) {
+  const [current] = useLocation();
+  return pages.find(({ path }) => path === current);
+}
+
+/** Memoized, so that a poll renders only the pages that read the cluster. */
+const Content = memo(({ page }: { page?: Screen }) =>
+  page ? (
+    <Boundary key={page.path}>
+      <page.component />
+    </Boundary>
+  ) : (
+    <Page title="Page not found">Choose a page from the menu.</Page>
+  ),
+);
+
+function Health({ product, cluster }: { product: string; cluster: Cluster }) {
   const [tone, title] = health(cluster);
   return (
-    <header className="row spread">
-      <div className="row">
-        <strong>{cluster.view.name}</strong>
-        <span className="muted">{ENGINES[cluster.view.engine]}</span>
-        <span role="status" className="row no-print">
-          <Badge tone={tone}>{title}</Badge>
-        </span>
-        <small className="no-print">Updated {ago(cluster.at, cluster.now)}</small>
-      </div>
-      <div className="row no-print">
-        {login.name}
-        <Badge tone="neutral">{login.role}</Badge>
-        <button onClick={logOut}>Log out</button>
-      </div>
-    </header>
+    <>
+      <span className="muted">{product}</span>
+      <span role="status" className="row no-print">
+        <Badge tone={tone}>{title}</Badge>
+      </span>
+      <small className="no-print">Updated {ago(cluster.at, cluster.now)}</small>
+    </>
   );
 }

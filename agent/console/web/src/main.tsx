@@ -1,6 +1,9 @@
 import { QueryClientProvider } from "@tanstack/react-query";
 import { createRoot } from "react-dom/client";
-import { redeemLink } from "./api/client";
+import { get } from "./api/client";
+import { redeemLink, renewIfDue } from "./api/login";
+import { mode } from "./api/mode";
+import { forwardRedirect } from "./api/oidc";
 import { queryClient } from "./api/queries";
 import { App } from "./App";
 import "./styles/base.css";
@@ -9,7 +12,7 @@ import "./styles/charts.css";
 
 const root = createRoot(document.getElementById("root")!);
 
-async function start() {
+async function render() {
   const linkError = await redeemLink().catch((error: Error) => error);
   root.render(
     <QueryClientProvider client={queryClient}>
@@ -18,6 +21,15 @@ async function start() {
   );
 }
 
-// A link that is pasted into an open tab changes only the fragment.
-addEventListener("hashchange", () => void start());
-void start();
+async function start() {
+  Object.assign(mode, await get("/mode"));
+  setInterval(renewIfDue, 1000);
+  // A link that is pasted into an open tab changes only the fragment.
+  addEventListener("hashchange", () => void render());
+  await render();
+}
+
+const say = (text: string) => root.render(<main className="card centered">{text}</main>);
+
+if (forwardRedirect()) say("You can close this window.");
+else start().catch(() => say("The console's server does not answer. Reload the page to try again."));

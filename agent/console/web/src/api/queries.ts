@@ -1,5 +1,7 @@
 import { QueryClient, queryOptions, useQueries, useQuery } from "@tanstack/react-query";
-import { get, memberPath } from "./client";
+import { get, hasStatus, memberPath } from "./client";
+import { mode, resolve } from "./mode";
+import { getSession } from "./session";
 
 /** The last reply and its time, and the error if a later request failed. */
 export type Reading<T> = { data?: T; at?: number; error?: Error };
@@ -12,15 +14,18 @@ export const queryClient = new QueryClient({
 });
 export const refresh = () => void queryClient.invalidateQueries();
 
-function reading<T>(path: string, refetchInterval?: number) {
+function reading<T>(path: string, refetchInterval?: number, load = get<T>) {
+  const resolved = resolve(path);
+  // On hosts, all users see the same cluster.
+  const queryKey = [resolved, mode.kubernetes && getSession()?.name];
   return queryOptions({
-    queryKey: [path],
+    queryKey,
     refetchInterval,
     // A thrown error would flicker: the library clears it at each poll until there is data.
     queryFn: ({ signal }): Promise<Reading<T>> =>
-      get<T>(path, signal).then(
+      load(resolved, signal).then(
         (data) => ({ data, at: Date.now() }),
-        (error: Error) => ({ ...queryClient.getQueryData<Reading<T>>([path]), error }),
+        (error: Error) => (hasStatus(error, 403) ? { error } : { ...queryClient.getQueryData<Reading<T>>(queryKey), error }),
       ),
   });
 }
@@ -29,8 +34,13 @@ export function useReading<T>(path: string, intervalMs?: number): Reading<T> {
   return useQuery(reading<T>(path, intervalMs)).data ?? {};
 }
 
+export function useReadings<T>(paths: string[], intervalMs: number, load = get<T>): Reading<T>[] {
+  return useQueries({ queries: paths.map((path) => reading(path, intervalMs, load)) }).map(({ data }) => data ?? {});
+}
+
 /** Polls each member separately, so that a hung one delays no other. */
 export function useMemberReadings<T>(names: string[], path: string, intervalMs: number): MemberReading<T>[] {
-  const results = useQueries({ queries: names.map((name) => reading<T>(memberPath(name, path), intervalMs)) });
-  return names.map((name, index) => ({ name, ...results[index]?.data }));
+  const paths = names.map((name) => memberPath(name, path));
+  const readings = useReadings<T>(paths, intervalMs);
+  return names.map((name, index) => ({ name, ...readings[index] }));
 }

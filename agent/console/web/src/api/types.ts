@@ -2,7 +2,7 @@
 
 export type Role = "view" | "operate" | "admin";
 export type Engine = "mysql" | "mariadb" | "postgres";
-export type Login = { name: string; role: Role; session: string };
+export type Login = { name: string; role?: Role; session: string; renewal?: string; renew_in_ms?: number };
 export type Agent = { name: string; api_address: string };
 export type Members = { cluster: string; members: Agent[] };
 export type Missing = { member: string; error: string };
@@ -123,4 +123,37 @@ export interface Report {
   backup_target_met: boolean | null;
   targets: { restore_ms: number; backup_percent: number };
   missing: Missing[];
+}
+
+// Kubernetes only: controller/src/database/kind.rs, as controller/src/rest/answer.rs flattens it.
+
+export type DatabaseName = { namespace: string; name: string };
+export type Condition = { type: string; status: string; reason: string; message: string; lastTransitionTime: string };
+export type Database = DatabaseName & Spec & { created: string; revision: string | null; status: DatabaseStatus | null };
+
+export interface Spec {
+  engine: Engine;
+  version?: string;
+  members: number;
+  cpu: string;
+  memory: string;
+  storage: string;
+  running: boolean;
+  protected: boolean;
+  performance?: boolean;
+  restarts?: string;
+  backup?: { store: string; secret?: string; keySecret?: string; disposeAfter?: string };
+  from?: object;
+}
+
+export interface DatabaseStatus {
+  version: string;
+  dataVersion?: string;
+  serving: string;
+  copies: string;
+  says: string;
+  backup?: Spec["backup"];
+  recovery?: { earliest: string; latest: string };
+  accounts: Record<string, string>;
+  conditions: Condition[];
 }

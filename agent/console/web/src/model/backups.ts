@@ -1,3 +1,4 @@
+import { mode } from "../api/mode";
 import type { MemberReading } from "../api/queries";
 import type { BackupStatus, RestoreStatus } from "../api/types";
 import { isHealthyReplica, type Cluster } from "./cluster";
@@ -15,8 +16,9 @@ export function restorableSpans(status: BackupStatus) {
 }
 
 export function backupProblem(status: BackupStatus, now: number): string {
+  const archiver = mode.kubernetes ? "the container `regent-archive`" : "`regent archive`";
   if (now - status.at_ms > ARCHIVER_SILENT_MS)
-    return `\`regent archive\` last reported ${ago(status.at_ms, now)}. Check that it is running.`;
+    return `${archiver} last reported ${ago(status.at_ms, now)}. Check that it is running.`;
   return status.trouble || (status.archives ? "" : "it is not archiving the WAL or binlog now.");
 }
 

@@ -11,7 +11,7 @@ import { Paged, Table } from "../ui/Table";
 
 const DAYS: Record<string, number> = { "Last 24 hours": 1, "Last 7 days": 7, "Last 30 days": 30, All: Infinity };
 const KINDS = ["All", "Request", "Promotion", "Alert", "Backup", "Restore", "Dropped"];
-const COLUMNS = ["Time (UTC)", "Kind", "Actor", "Address", "Member", "Event"];
+const COLUMNS = ["Time (UTC)", "Kind", "Actor and address", "Member", "Event"];
 
 const actor = (entry: Entry) => entry.actor ?? (entry.kind === "request" ? "not authenticated" : NONE);
 const searchable = (entry: Entry) =>
@@ -19,8 +19,9 @@ const searchable = (entry: Entry) =>
 const cells = (entry: Entry) => [
   <Time ms={entry.at_ms} />,
   <Badge tone={(entry.status ?? 0) >= 400 || entry.firing || entry.error ? "warn" : "neutral"}>{label(entry.kind)}</Badge>,
-  <b>{actor(entry)}</b>,
-  entry.address ?? NONE,
+  <div className="actor">
+    <b>{actor(entry)}</b> <small>{entry.address}</small>
+  </div>,
   entry.member,
   entry.summary,
 ];

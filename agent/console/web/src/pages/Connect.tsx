@@ -46,7 +46,7 @@ export function Connect() {
   );
 }
 
-function Snippet({ name, text }: { name: string; text: string }) {
+export function Snippet({ name, text }: { name: string; text: string }) {
   const copy = useMutation({ mutationFn: () => navigator.clipboard.writeText(text) });
   return (
     <div role="group" aria-label={name}>

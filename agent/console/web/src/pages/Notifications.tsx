@@ -1,6 +1,7 @@
 import { useMutation } from "@tanstack/react-query";
 import { post } from "../api/client";
 import { useCluster } from "../api/cluster";
+import { mode } from "../api/mode";
 import { refresh, useMemberReadings, type MemberReading } from "../api/queries";
 import type { Delivery } from "../api/types";
 import { NONE } from "../model/format";
@@ -21,9 +22,9 @@ function sendTest(name: string): Promise<Deliveries> {
 }
 
 function rows({ name, data, error }: Deliveries) {
+  const advice = mode.kubernetes ? "Set `spec.notifications` of the Database." : "Add `notifications` to its configuration.";
   if (error) return [[name, NONE, <Badge tone="warn">Unknown</Badge>, NONE, withCode(error.message)]];
-  if (data?.length === 0)
-    return [[name, NONE, <Badge tone="warn">No target</Badge>, NONE, withCode("Add `notifications` to its configuration.")]];
+  if (data?.length === 0) return [[name, NONE, <Badge tone="warn">No target</Badge>, NONE, withCode(advice)]];
   return (data ?? []).map(({ target, delivered_ms, error }) => [
     name,
     target,

@@ -1,7 +1,10 @@
 import { useState, type ReactNode } from "react";
 import { Empty } from "./feedback";
 
-export function Table({ columns, rows, empty }: { columns: string[]; rows: ReactNode[][]; empty?: string }) {
+/** With `keys`, the focus follows a row that moves. */
+type Props = { columns: string[]; rows: ReactNode[][]; keys?: string[]; empty?: string };
+
+export function Table({ columns, rows, keys, empty }: Props) {
   if (!rows.length) return <Empty>{empty}</Empty>;
   return (
     <table>
@@ -14,7 +17,7 @@ export function Table({ columns, rows, empty }: { columns: string[]; rows: React
       </thead>
       <tbody>
         {rows.map((cells, row) => (
-          <tr key={row}>
+          <tr key={keys?.[row] ?? row}>
             {columns.map((column, index) => (
               <td key={column} data-column={column}>
                 <div>{cells[index]}</div>
@@ -27,8 +30,10 @@ export function Table({ columns, rows, empty }: { columns: string[]; rows: React
   );
 }
 
+type PagedProps<T> = { items: T[]; size: number; labels?: [string, string]; children: (page: T[]) => ReactNode };
+
 /** `items` are oldest first, and are shown newest first. */
-export function Paged<T>({ items, size, children }: { items: T[]; size: number; children: (page: T[]) => ReactNode }) {
+export function Paged<T>({ items, size, labels = ["Newer", "Older"], children }: PagedProps<T>) {
   const [wanted, setStart] = useState(0);
   const start = wanted < items.length ? wanted : 0;
   const end = Math.min(start + size, items.length);
@@ -39,10 +44,10 @@ export function Paged<T>({ items, size, children }: { items: T[]; size: number; 
         <div className="row end">
           <span className="muted">{`${start + 1}–${end} of ${items.length}`}</span>
           <button disabled={start === 0} onClick={() => setStart(start - size)}>
-            Newer
+            {labels[0]}
           </button>
           <button disabled={end === items.length} onClick={() => setStart(end)}>
-            Older
+            {labels[1]}
           </button>
         </div>
       )}

@@ -1,5 +1,5 @@
 import { useId, type ComponentProps, type ReactNode } from "react";
-import { useSession } from "../api/session";
+import { useRole } from "../api/session";
 import type { Role } from "../api/types";
 
 const ROLES: Role[] = ["view", "operate", "admin"];
@@ -12,7 +12,7 @@ export function Action({
   ...button
 }: ComponentProps<"button"> & { needs: Role; blocker?: string | false }) {
   const id = useId();
-  const role = useSession()?.role ?? "view";
+  const role = useRole();
   const reason = ROLES.indexOf(role) < ROLES.indexOf(needs) ? `Needs the ${needs} role` : blocker;
   return (
     <span className="action">
@@ -39,15 +39,32 @@ export function Field({ label, onChange, ...input }: Control & Omit<ComponentPro
   );
 }
 
-export function Select({ label, value, onChange, options }: Control & { options: string[] }) {
+export function Select({
+  label,
+  value,
+  onChange,
+  options,
+  names,
+}: Control & { options: string[]; names?: Record<string, string> }) {
   return (
     <label>
       {label}
       <select value={value} onChange={(event) => onChange(event.target.value)}>
         {options.map((option) => (
-          <option key={option}>{option}</option>
+          <option key={option} value={option}>
+            {names?.[option] ?? option}
+          </option>
         ))}
       </select>
+    </label>
+  );
+}
+
+export function Checkbox({ label, checked, onChange }: { label: string; checked: boolean; onChange: (on: boolean) => void }) {
+  return (
+    <label className="checkbox">
+      <input type="checkbox" checked={checked} onChange={(event) => onChange(event.target.checked)} />
+      {label}
     </label>
   );
 }

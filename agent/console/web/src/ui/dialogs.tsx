@@ -25,21 +25,40 @@ export function Dialog({ title, onClose, children }: { title: string; onClose?: 
 
 type Props = { title: string; needs: Role; run: () => Promise<unknown>; onClose: () => void; children: ReactNode };
 
-export function ConfirmDialog({ title, needs, run, onClose, children }: Props) {
-  const { name } = useCluster().view;
+export const ConfirmDialog = (props: Props) => <ChangeDialog {...props} name={useCluster().view.name} />;
+
+/** With `name`, the change is destructive, and the user must type it. */
+export function ChangeDialog({
+  title,
+  needs,
+  name = "",
+  run,
+  onDone,
+  onClose,
+  children,
+}: Props & { name?: string; onDone?: () => void }) {
   const [typed, setTyped] = useState("");
-  const change = useMutation({ mutationFn: run, onSuccess: onClose, onSettled: refresh });
+  const change = useMutation({ mutationFn: run, onSettled: refresh });
+  function onSuccess() {
+    onDone?.();
+    onClose();
+  }
   return (
     <Dialog title={title} onClose={change.isPending ? undefined : onClose}>
-      <Form onSubmit={change.mutate}>
+      <Form onSubmit={() => change.mutate(undefined, { onSuccess })}>
         {children}
-        <Field label={`To confirm, type the cluster's name: ${name}`} value={typed} onChange={setTyped} />
+        {name && <Field label={`To confirm, type the cluster's name: ${name}`} value={typed} onChange={setTyped} />}
         <ErrorNotice error={change.error} />
         <div className="row end">
           <button type="button" disabled={change.isPending} onClick={onClose}>
             Close
           </button>
-          <Action type="submit" className="danger" needs={needs} disabled={typed !== name || change.isPending}>
+          <Action
+            type="submit"
+            className={name ? "danger" : "primary"}
+            needs={needs}
+            disabled={typed !== name || change.isPending}
+          >
             {change.isPending ? "Sending…" : title}
           </Action>
         </div>

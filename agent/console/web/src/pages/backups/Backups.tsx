@@ -1,6 +1,7 @@
 import { useMutation } from "@tanstack/react-query";
 import { hasStatus, post } from "../../api/client";
 import { useCluster } from "../../api/cluster";
+import { mode } from "../../api/mode";
 import { useMemberReadings } from "../../api/queries";
 import type { BackupStatus, RestoreStatus } from "../../api/types";
 import { backupMember, backupProblem, latestRestore } from "../../model/backups";
@@ -10,6 +11,7 @@ import { Action } from "../../ui/controls";
 import { Badge, Empty, ErrorNotice, Notice, Pending, withCode } from "../../ui/feedback";
 import { Card, Page, Stat, Time } from "../../ui/layout";
 import { Paged, Table } from "../../ui/Table";
+import { BackupCatalog } from "../databases/Status";
 import { RestoreForm } from "./RestoreForm";
 import { RestoreProgress } from "./RestoreProgress";
 
@@ -29,19 +31,23 @@ function useBackups() {
   const problem = shown?.data && backupProblem(shown.data, cluster.now);
   // Any other member reports an empty repository, which would read as "there are no backups".
   const status = shown?.data?.archives && !error ? shown.data : undefined;
-  return { status, problem, source: shown?.name, error, restore, keepers, blocker, activity };
+  const listed = status ?? backups.find(({ data }) => data?.bases.length)?.data;
+  return { status, listed, problem, source: shown?.name, error, restore, keepers, blocker, activity };
 }
 
 export function Backups() {
   const cluster = useCluster();
-  const { status, problem, source, error, restore, keepers, blocker, activity } = useBackups();
+  const { status, listed, problem, source, error, restore, keepers, blocker, activity } = useBackups();
   const backUp = useMutation({ mutationFn: (member?: string) => post(member, "backups") });
   const unseen = cluster.members.filter((member) => member.unreachable).map(({ name }) => name);
   if (hasStatus(error, 404)) {
+    const advice = mode.kubernetes
+      ? "Set `spec.backup` of the Database."
+      : "Add `backup` to the configuration, and run `regent archive`.";
     return (
       <Page title="Backups">
         <Empty>
-          {source} takes no backups. Add <code>backup</code> to the configuration, and run <code>regent archive</code>.
+          {source} takes no backups. {withCode(advice)}
         </Empty>
       </Page>
     );
@@ -67,18 +73,20 @@ export function Backups() {
       {problem && <Notice tone="warn">{withCode(`${source}: ${problem}`)}</Notice>}
       {unseen.length > 0 && <Notice tone="warn">No answer from {unseen.join(", ")}. A restore there would not be shown.</Notice>}
       {status && <Figures status={status} now={cluster.now} />}
-      {!status &&
-        (problem && !error ? <Empty>Existing backups are listed once a primary archives.</Empty> : <Pending error={error} />)}
+      {!listed && (problem && !error ? <Unlisted /> : <Pending error={error} />)}
       <RestoreProgress restore={restore} keepers={keepers} />
       <RestoreForm status={status} blocker={blocker} />
-      {status && (
-        <Card title="Base backups" aside={<small>{activity || status.store}</small>}>
-          <BaseBackups bases={status.bases} />
+      {listed && (
+        <Card title="Base backups" aside={<small>{activity || listed.store}</small>}>
+          <BaseBackups bases={listed.bases} />
         </Card>
       )}
     </Page>
   );
 }
+
+const Unlisted = () =>
+  mode.kubernetes ? <BackupCatalog /> : <Empty>Existing backups are listed once a primary archives.</Empty>;
 
 function Figures({ status, now }: { status: BackupStatus; now: number }) {
   const { drill, restorable_ms } = status;

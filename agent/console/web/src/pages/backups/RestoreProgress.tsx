@@ -1,6 +1,7 @@
 import { useState } from "react";
 import { post } from "../../api/client";
 import { useCluster } from "../../api/cluster";
+import { clusterPrefix } from "../../api/mode";
 import type { RestoreStatus } from "../../api/types";
 import { utc } from "../../model/format";
 import { Action } from "../../ui/controls";
@@ -24,7 +25,8 @@ const STEPS = {
 };
 
 async function run({ to, members }: Step) {
-  for (const member of members) await post(member, "restore", { to });
+  const prefix = clusterPrefix();
+  for (const member of members) await post(member, "restore", { to }, prefix);
 }
 
 export function RestoreProgress({ restore, keepers }: { restore?: Restore; keepers: string[] }) {

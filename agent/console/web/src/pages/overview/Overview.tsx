@@ -2,6 +2,7 @@ import { useMutation } from "@tanstack/react-query";
 import { useState } from "react";
 import { post } from "../../api/client";
 import { useCluster } from "../../api/cluster";
+import { mode } from "../../api/mode";
 import { EXTERNAL, fastestCandidate, isHealthy, isHealthyReplica, nameOf, quorumBlocker } from "../../model/cluster";
 import { count, duration, NONE } from "../../model/format";
 import { health, warnings } from "../../model/health";
@@ -9,8 +10,10 @@ import { Action } from "../../ui/controls";
 import { ErrorNotice, withCode } from "../../ui/feedback";
 import { Card, Page, Stat } from "../../ui/layout";
 import { Table } from "../../ui/Table";
+import { StatusMessage } from "../databases/Status";
 import { Promotion } from "../Timeline";
 import { NoQuorum } from "./NoQuorum";
+import { Resources } from "./Resources";
 import { Switchover } from "./Switchover";
 import { Topology } from "./Topology";
 
@@ -49,12 +52,14 @@ export function Overview() {
         <h2>{title}</h2>
         <p>{withCode(detail)}</p>
       </div>
+      {mode.kubernetes && <StatusMessage />}
       {noQuorum ? (
         !stale && <NoQuorum />
       ) : (
         <>
           <Figures />
           <Topology />
+          <Resources />
         </>
       )}
       {problems.length > 0 && (

@@ -1,11 +1,11 @@
-import { createContext, use, useEffect, useState, type ReactNode } from "react";
+import { createContext, use, useEffect, useState } from "react";
 import { mergeViews, type Cluster } from "../model/cluster";
-import { Pending } from "../ui/feedback";
+import { hasStatus } from "./client";
 import { useMemberReadings, useReading } from "./queries";
 import type { ClusterView, Members } from "./types";
 
-const Context = createContext<Cluster | undefined>(undefined);
-export const useCluster = () => use(Context)!;
+export const ClusterContext = createContext<Cluster | undefined>(undefined);
+export const useCluster = () => use(ClusterContext)!;
 
 function useNow() {
   const [now, setNow] = useState(Date.now);
@@ -16,19 +16,16 @@ function useNow() {
   return now;
 }
 
-export function ClusterProvider({ children }: { children: ReactNode }) {
+/** `error` says why there is no cluster, once that is known. */
+export function useLiveCluster(): { cluster?: Cluster; error?: Error } {
   const list = useReading<Members>("members", 3000);
-  const agents = list.data?.members ?? [];
+  // 409: the database has no pods.
+  const agents = hasStatus(list.error, 409) ? [] : (list.data?.members ?? []);
   const names = agents.map((agent) => agent.name);
   const readings = useMemberReadings<ClusterView>(names, "cluster", 300);
   const cluster = mergeViews(agents, readings, useNow());
-  if (cluster) return <Context value={cluster}>{children}</Context>;
+  if (cluster) return { cluster };
   const allFail = readings.length > 0 && readings.every((reading) => reading.error);
   const details = readings.map(({ name, error }) => `${name}: ${error?.message}`).join("\n");
-  return (
-    <main className="centered">
-      <h1>{allFail ? "No member answers" : "Connecting"}</h1>
-      <Pending error={allFail ? new Error(details) : list.error} />
-    </main>
-  );
+  return { error: allFail ? new Error(details) : list.error };
 }
