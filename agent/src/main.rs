@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use regent_core::Reason;
 use regent_dataops::migrate::{adopt, online};
-use regent_dataops::{archiver, backup, journal, restore, upgrade};
+use regent_dataops::{archiver, backup, dispose, journal, restore, upgrade};
 use regent_node::config::ignored_files;
 use regent_node::logs::LogFormat;
 use regent_node::pod::{existing_data, install, old_binaries, ownership};
@@ -55,8 +55,14 @@ enum Command {
     /// Print the event journal that is archived in the backup repository, as JSON lines.
     #[command(after_help = "Examples:
   regent journal --config regent.yaml > journal.jsonl
+  regent journal --store s3://backups/regent --store-options s3 --cluster shop > journal.jsonl
   regentctl report --archive journal.jsonl")]
     Journal(journal::Args),
+    /// Delete a cluster's backups that are past a deadline, even the last one, and record it. The cluster may be gone.
+    #[command(after_help = "Examples:
+  regent dispose --store s3://backups/regent --store-options s3 --cluster shop --older-than 90d --dry-run
+  regent dispose --store file:///mnt/backups --cluster shop --older-than 90d --json")]
+    Dispose(dispose::Args),
     /// Bootstrap a cluster from a backup, restored to a point in time (PITR).
     Restore(restore::Args),
     /// Verify or restore a volume snapshot in a pod. Regent's controllers generate this command.
@@ -183,7 +189,7 @@ impl Command {
             Self::Agent(_) | Self::Run(_) | Self::Restart => Reason::AgentFailed,
             Self::Supervise(_) => Reason::SupervisorFailed,
             Self::Check { .. } => Reason::ConfigInvalid,
-            Self::Archive(_) | Self::Backup(_) | Self::Journal(_) => Reason::BackupFailed,
+            Self::Archive(_) | Self::Backup(_) | Self::Journal(_) | Self::Dispose(_) => Reason::BackupFailed,
             Self::Restore(_) | Self::Volume(_) => Reason::RestoreFailed,
             Self::Adopt(_) | Self::MoveIn(_) => Reason::MigrationFailed,
             Self::Upgrade(_) => Reason::UpgradeFailed,
@@ -227,6 +233,7 @@ fn main() -> ExitCode {
         Command::Check { config } => check(&config),
         Command::Backup(args) => backup::run(&args),
         Command::Journal(args) => journal::run(&args),
+        Command::Dispose(args) => dispose::run(&args),
         Command::Restore(args) => regent_dataops::run_restore(&args),
         Command::Volume(args) => restore::snapshot::run(&args),
         Command::Adopt(args) => adopt::run(&args),

@@ -207,7 +207,7 @@ impl Catalogue {
     pub(crate) fn needed_from(&self, base: &Base) -> Option<&Piece> {
         let reach = self.reach(base);
         // The one before shows that nothing is missing between.
-        self.line.get(self.from(&reach).min(reach.first.saturating_sub(1)))
+        self.line.get(self.file_start(reach.first).min(reach.first.saturating_sub(1)))
     }
 
     /// The newest instant that can be had.
@@ -362,15 +362,15 @@ impl Catalogue {
     }
 
     /// Log files are brought back whole: where the first piece begins in the middle of one, those before it are needed, too.
-    fn from(&self, reach: &Reach) -> usize {
-        let mut extents = self.line[reach.first..].iter().flat_map(|piece| &piece.extents);
-        let Some(middle) = extents.next().filter(|first| first.offset > 0) else { return reach.first };
+    pub(crate) fn file_start(&self, first: usize) -> usize {
+        let mut extents = self.line[first..].iter().flat_map(|piece| &piece.extents);
+        let Some(middle) = extents.next().filter(|extent| extent.offset > 0) else { return first };
         let begins = |piece: &Piece| piece.extents.iter().any(|extent| extent.file == middle.file && extent.offset == 0);
-        self.line[..reach.first].iter().rposition(begins).unwrap_or(reach.first)
+        self.line[..first].iter().rposition(begins).unwrap_or(first)
     }
 
     fn plan(&self, base: &Base, reach: &Reach, end: usize, wish: &Wish) -> Plan {
-        let from = if end > reach.first { self.from(reach) } else { reach.first };
+        let from = if end > reach.first { self.file_start(reach.first) } else { reach.first };
         let whole = if matches!(wish, Wish::Latest) { end } else { end.saturating_sub(1).max(reach.first) };
         let held = whole.checked_sub(1).filter(|last| *last >= reach.first).map(|last| self.reaches(&self.line[last]));
         let mut pieces = self.line[from..end].to_vec();

@@ -267,6 +267,13 @@ impl BaseId {
     pub fn new(at: Timestamp, random: u32) -> Self {
         Self(format!("{}-{random:08x}", at.strftime("%Y%m%dT%H%M%SZ")))
     }
+
+    /// When its upload began. `None` for a name that Regent did not give.
+    pub(crate) fn time(&self) -> Option<Timestamp> {
+        let (time, random) = self.0.split_once('-')?;
+        let time = time.parse().ok()?;
+        (Self::new(time, u32::from_str_radix(random, 16).ok()?) == *self).then_some(time)
+    }
 }
 
 impl fmt::Display for BaseId {

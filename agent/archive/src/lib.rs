@@ -8,6 +8,7 @@
 //!                               /base/<time>-<random>/manifest.json, part/<number>, verified.json
 //!                               /drills/<time>.json         the outcome of a restore drill
 //!  <url>/<cluster>/journal/<last>-<first>-<member>          entries of a member's journal, as JSON lines
+//!  <url>/<cluster>/disposals/<number>.json                  what the disposal deadline has deleted
 //! ```
 //!
 //! No object name is written twice: it contains the backup history ID and the epoch, and the lease gives each epoch one writer.
@@ -15,6 +16,8 @@
 mod agent_client;
 mod binlog;
 pub mod catalogue;
+pub mod disposal;
+mod disposal_log;
 mod error;
 mod files;
 mod journal;
@@ -38,12 +41,13 @@ mod write_times;
 
 pub use agent_client::Agent;
 pub use catalogue::{Catalogue, Plan, Refusal, Span, Wish};
+pub use disposal_log::DisposalLog;
 pub use error::Error;
 pub use journal::JournalArchive;
 pub use layout::{BaseId, Began, Extent, Founding, Manifest, Piece, Reign, Verified, founding_id};
 pub use lineage::has;
 pub use lives::{Answer, Whose};
-pub use place::{Life, Log, Place, Progress, Told};
+pub use place::{Disposable, Life, Log, Place, Progress, Told};
 pub use retention::Keep;
 pub use schedule::Schedule;
 pub use seal::Key;

@@ -1,6 +1,7 @@
 //! Reads and writes one backup history in the repository.
 
 mod base;
+mod dispose;
 mod drills;
 mod expire;
 mod key;
@@ -21,6 +22,7 @@ use crate::error::Error;
 use crate::layout::{BaseId, Began, Founding, Reign, name};
 use crate::store::Store;
 
+pub use dispose::Disposable;
 pub use life::Life;
 pub use log::Log;
 

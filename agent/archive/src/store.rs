@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use jiff::Timestamp;
 use object_store::path::{Path, PathPart};
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _, PutMode, PutOptions, PutPayload, PutResult};
 use regent_core::backup::Requests;
@@ -28,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::Error;
+use crate::layout::BaseId;
 use crate::seal::Key;
 use counted::{Counted, Kind};
 
@@ -139,6 +141,16 @@ impl Store {
     pub async fn check(&self) -> Result<(), Error> {
         let first = || async { self.inner.list(Some(&self.root)).next().await.transpose() };
         self.attempts(Kind::List, "list its contents", first).await.map(|_| ())
+    }
+
+    /// The repository's own time, read from an object that exists for a moment in the folder of `cluster`.
+    pub async fn clock(&self, cluster: &str) -> Result<Timestamp, Error> {
+        let name = format!("{cluster}/clock-{}", BaseId::unused());
+        let path = self.path(&name);
+        self.put(&name, "\n").await?;
+        let probe = self.attempts(Kind::Get, &name, || self.inner.head(&path)).await;
+        self.delete(&name).await?;
+        Timestamp::from_millisecond(probe?.last_modified.timestamp_millis()).map_err(|error| Error::damaged(&name, error))
     }
 
     /// False where only the public part of the key is at hand, which encrypts backups and cannot read them.

@@ -226,6 +226,24 @@ proptest! {
     }
 
     #[test]
+    fn disposal_takes_nothing_young_and_nothing_that_a_young_base_needs(steps in steps(), cutoff in 0_i64..40) {
+        let world = World::play(&steps);
+        let names: Vec<BaseId> = world.bases.iter().map(|base| base.id.clone()).collect();
+        let due = regent_archive::disposal::due(&world.catalogue(), &names, at(cutoff), false);
+        let (old, young): (Vec<Base>, Vec<Base>) = world.bases.iter().cloned().partition(|base| base.manifest.at < at(cutoff));
+        prop_assert!(due.bases.iter().eq(old.iter().map(|base| &base.id)));
+        let stays = |piece: &Piece| Some((piece.reign, piece.number)) >= due.log_before;
+        let mut pieces = world.pieces.clone();
+        let before = Catalogue::new(young.clone(), pieces.clone(), world.began.clone());
+        prop_assert!(before.line().iter().all(|piece| stays(piece) || piece.complete < at(cutoff)));
+        pieces.values_mut().for_each(|pieces| pieces.retain(stays));
+        let after = Catalogue::new(young, pieces, world.began.clone());
+        for wish in (0..=world.now).map(|second| Wish::At(at(second))) {
+            prop_assert_eq!(after.answer(&wish), before.answer(&wish));
+        }
+    }
+
+    #[test]
     fn what_is_kept_reaches_every_second_of_the_last_days_that_could_be_had(steps in steps(), days in 1_u32..4) {
         let world = World::play(&steps);
         let catalogue = world.catalogue();

@@ -6,6 +6,7 @@
 
 mod backup_schedule;
 mod base_backups;
+mod disposals;
 mod drill_schedule;
 mod drills;
 mod inventory;
@@ -314,7 +315,12 @@ impl Archive {
             keep: self.backup.keep,
             schedule: Schedule::read(self.backup.at.as_deref(), &self.config.cluster).ok(),
         };
-        Ok(PrimaryTasks { founding: id, shipper: Shipper::new(place, self.data.clone()), keeper: Retention::start(kept) })
+        let disposals = disposals::Disposals::new(&self.source, &self.config);
+        Ok(PrimaryTasks {
+            founding: id,
+            shipper: Shipper::new(place, self.data.clone()),
+            keeper: Retention::start(kept, disposals),
+        })
     }
 
     /// Records a drill that failed before it could do so itself, or was killed.

@@ -23,11 +23,13 @@ pub(crate) struct StoreArgs {
 }
 
 impl StoreArgs {
+    pub(crate) fn given(&self) -> Option<StoreSettings> {
+        Some(StoreSettings { store: self.url.clone()?, options_file: self.options.clone(), key_file: self.key.clone() })
+    }
+
     pub(crate) fn settings(&self, config: &Config) -> anyhow::Result<StoreSettings> {
-        match (&self.url, &config.backup) {
-            (Some(url), _) => {
-                Ok(StoreSettings { store: url.clone(), options_file: self.options.clone(), key_file: self.key.clone() })
-            }
+        match (self.given(), &config.backup) {
+            (Some(given), _) => Ok(given),
             (None, Some(backup)) => Ok(backup.settings()),
             (None, None) => bail!(
                 Reason::ConfigInvalid

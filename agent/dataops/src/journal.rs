@@ -5,14 +5,14 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Context as _;
 use futures_util::{StreamExt as _, stream};
-use regent_archive::{JournalArchive, Store};
-use regent_core::Reason;
+use regent_archive::{DisposalLog, JournalArchive, Store};
 use regent_node::clock;
 use regent_node::config::source::Source;
 use regent_node::state::journal_outbox;
 use tokio::time::{Instant, sleep};
+
+use crate::command::StoreArgs;
 
 const INTERVAL: Duration = Duration::from_secs(15);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -22,22 +22,34 @@ const PARALLEL_READS: usize = 32;
 
 // Arguments of `regent journal`.
 #[derive(clap::Args)]
+#[command(mut_arg("config", |config| config.required_unless_present("cluster")))]
 pub struct Args {
     #[command(flatten)]
     source: Source,
+    #[command(flatten)]
+    store: StoreArgs,
+    /// Read the journal of the cluster with this name in --store. No configuration is needed then.
+    #[arg(long, value_name = "NAME", requires = "url")]
+    cluster: Option<String>,
 }
 
 /// `regent journal`.
 pub fn run(args: &Args) -> anyhow::Result<()> {
-    let config = args.source.load()?;
-    let backup =
-        config.backup.as_ref().with_context(|| Reason::ConfigInvalid.tag("the configuration has no `backup` section"))?;
+    let (settings, cluster) = match args.store.given().zip(args.cluster.clone()) {
+        Some(given) => given,
+        None => args.source.load().and_then(|config| Ok((args.store.settings(&config)?, config.cluster)))?,
+    };
     crate::command::block_on(async {
-        let archive = JournalArchive::open(&Store::open(&backup.settings())?, &config.cluster);
+        let store = Store::open(&settings)?;
+        let (archive, disposals) = (JournalArchive::open(&store, &cluster), DisposalLog::open(&store, &cluster));
         let objects = archive.list().await?;
         let mut downloads = stream::iter(&objects).map(|(_, name)| archive.get(name)).buffered(PARALLEL_READS);
         while let Some(lines) = downloads.next().await {
             std::io::stdout().write_all(&lines?)?;
+        }
+        for seq in disposals.list(0).await? {
+            let record: serde_json::Value = disposals.get(seq).await?;
+            writeln!(std::io::stdout(), "{record}")?;
         }
         Ok(())
     })

@@ -5,6 +5,7 @@
 pub mod archiver;
 pub mod backup;
 mod command;
+pub mod dispose;
 mod free_space;
 pub mod journal;
 pub mod migrate;

@@ -7,6 +7,7 @@ use regent_core::state::{AppointReason, Outcome};
 use serde::{Deserialize, Serialize};
 
 use crate::alerts::Alert;
+use crate::disposal::Disposal;
 use crate::export::{duration, time};
 use crate::uptime::Span;
 
@@ -50,6 +51,8 @@ pub enum Event {
     },
     /// A restore or restore drill ended.
     Restore(Restore),
+    /// Backups reached the disposal deadline.
+    Disposal(Disposal),
     /// Events were counted and not recorded, because of the rate limit, a full queue or a failing disk.
     Dropped {
         /// How many.
@@ -156,6 +159,7 @@ impl Event {
             Self::Writable(span) => format!("Writable from {} to {}", time(span.from_ms), time(span.to_ms)),
             Self::BackupDue { .. } => "A base backup is due".to_owned(),
             Self::Backup { id } => format!("Base backup {id} is complete"),
+            Self::Restore(restore) if restore.is_cancelled() => format!("Restore of {} was cancelled", restore.target),
             Self::Restore(Restore { drill, target, duration_ms, error }) => {
                 let what = if *drill { "Restore drill".to_owned() } else { format!("Restore of {target}") };
                 if error.is_empty() {
@@ -163,6 +167,9 @@ impl Event {
                 } else {
                     format!("{what} failed: {error}")
                 }
+            }
+            Self::Disposal(disposal) => {
+                format!("{} of {}", if disposal.finished { "Disposal" } else { "Unfinished disposal" }, disposal.scope())
             }
             Self::Dropped { count } => format!("Events left out by the rate limit or a failing disk: {count}"),
             Self::Other => String::new(),
@@ -191,10 +198,25 @@ impl Request {
     }
 }
 
+impl Restore {
+    /// The error of a restore that an operator cancelled.
+    pub const CANCELLED: &str = "cancelled: the cluster's data are unchanged";
+
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.error == Self::CANCELLED
+    }
+}
+
 impl Promotion {
+    /// The failover history has no reason of its own for a data swap, so a restore is known by its stored cause.
+    pub(crate) fn is_restore(&self) -> bool {
+        self.why.starts_with("restored: ")
+    }
+
     fn summary(&self) -> String {
         let Self { primary, why, .. } = self;
         let what = match self.reason {
+            _ if self.is_restore() => "Restore",
             AppointReason::Bootstrap => "Bootstrap",
             AppointReason::Switchover => "Switchover",
             AppointReason::Restart => "Restart in place",
@@ -224,6 +246,7 @@ impl Entry {
             Event::BackupDue { .. } => format!("due {at_ms}"),
             Event::Backup { id } => format!("backup {id}"),
             Event::Restore(_) => format!("restore {at_ms}"),
+            Event::Disposal(disposal) => format!("disposal {} {at_ms}", disposal.history),
             _ => format!("entry {member} {seq}"),
         }
     }
@@ -233,7 +256,9 @@ impl Entry {
 #[must_use]
 pub fn merge(mut entries: Vec<Entry>) -> Vec<Entry> {
     let mut seen = BTreeSet::new();
-    entries.sort_by_key(|entry| std::cmp::Reverse(entry.seq));
+    // A member may copy the start of a disposal from the repository after its end was recorded there.
+    let is_unfinished = |entry: &Entry| matches!(&entry.event, Event::Disposal(disposal) if !disposal.finished);
+    entries.sort_by_key(|entry| (is_unfinished(entry), std::cmp::Reverse(entry.seq)));
     entries.retain(|entry| seen.insert(entry.identity()));
     entries.sort_by_key(|entry| (entry.at_ms, entry.seq));
     entries

@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use crate::report::{Cause, Report};
+use crate::report::{Cause, Report, TimedDisposal};
 use crate::{Entry, Event};
 
 /// The columns of [`audit_rows`].
@@ -36,7 +36,7 @@ pub fn audit_rows(entries: &[Entry]) -> Vec<[String; 5]> {
     entries.iter().map(row).collect()
 }
 
-/// The totals, and then one row for each outage, restore and missed backup.
+/// The totals, and then one row for each outage, restore, missed backup and disposal.
 #[must_use]
 pub fn report_rows(report: &Report) -> Vec<[String; 6]> {
     let seconds = |ms: u64| format!("{:.3}", ms as f64 / 1000.0);
@@ -70,6 +70,9 @@ pub fn report_rows(report: &Report) -> Vec<[String; 6]> {
     }
     for due_ms in &report.backups_missed_ms {
         add(["backup", &time(*due_ms), "", "", "missed", ""]);
+    }
+    for TimedDisposal { at_ms, disposal } in &report.disposals {
+        add(["disposal", &time(*at_ms), &disposal.bytes.to_string(), "bytes", disposal.result(), &disposal.scope()]);
     }
     rows
 }

@@ -10,6 +10,7 @@
 
 pub mod alerts;
 pub mod cluster;
+pub mod disposal;
 mod entry;
 pub mod export;
 pub mod report;

@@ -8,6 +8,7 @@ use regent_core::state::AppointReason;
 use serde::Serialize;
 
 use crate::alerts::Condition;
+use crate::disposal::Disposal;
 use crate::uptime::Span;
 use crate::{Entry, Event, Restore};
 
@@ -56,6 +57,8 @@ pub struct Report {
     pub backup_percent: Option<f64>,
     /// `None` if none was due.
     pub backup_target_met: Option<bool>,
+    /// What the disposal deadline deleted, oldest first.
+    pub disposals: Vec<TimedDisposal>,
     /// What the figures were compared with.
     pub targets: Targets,
 }
@@ -104,6 +107,16 @@ pub struct TimedRestore {
     pub target_met: bool,
 }
 
+/// A disposal, with its time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct TimedDisposal {
+    /// When it began.
+    pub at_ms: u64,
+    /// What it covered.
+    #[serde(flatten)]
+    pub disposal: Disposal,
+}
+
 impl Default for Targets {
     fn default() -> Self {
         Self { restore_ms: 600_000, backup_percent: 99.0 }
@@ -115,6 +128,7 @@ impl Report {
     #[must_use]
     pub fn new(entries: &[Entry], period: Range<u64>, now_ms: u64, targets: Targets) -> Self {
         let spans = evidence(entries);
+        let disposals = disposals(entries, &period);
         let period = measured_period(entries, &spans, period, now_ms);
         let outages: Vec<Outage> = gaps(&spans, &period).into_iter().map(|gap| outage(entries, &gap)).collect();
         let downtime_ms: u64 = outages.iter().map(|outage| outage.duration_ms).sum();
@@ -135,6 +149,7 @@ impl Report {
             backups_missed_ms,
             backup_percent,
             backup_target_met: backup_percent.map(|percent| percent >= targets.backup_percent),
+            disposals,
             targets,
         }
     }
@@ -194,8 +209,17 @@ fn outage(entries: &[Entry], gap: &Range<u64>) -> Outage {
     let first = entries.partition_point(|entry| entry.at_ms + SLACK_MS < gap.start);
     let during = entries[first..].iter().take_while(|entry| entry.at_ms <= gap.end + SLACK_MS);
     let causes = during.filter_map(|entry| Some((cause(entry, gap)?, entry.summary.clone())));
-    let (cause, detail) = causes.max_by_key(|(cause, _)| *cause).unwrap_or_default();
+    let stall = || is_stall(&entries[first..], gap).then(|| (Cause::NotWritable, "Commits stalled".to_owned()));
+    let (cause, detail) = causes.max_by_key(|(cause, _)| *cause).or_else(stall).unwrap_or_default();
     Outage { from_ms: gap.start, duration_ms: gap.end - gap.start, cause, detail }
+}
+
+/// Whether one primary recorded both ends of the gap, and a stall between them.
+fn is_stall(entries: &[Entry], gap: &Range<u64>) -> bool {
+    let spans = entries.iter().filter_map(|entry| if let Event::Writable(span) = entry.event { Some(span) } else { None });
+    let mut spans = spans.filter(|span| span.direct && span.to_ms >= gap.start);
+    let Some((before, after)) = spans.next().zip(spans.next()) else { return false };
+    (before.to_ms..after.from_ms) == *gap && before.epoch == after.epoch && after.after_stall
 }
 
 fn cause(entry: &Entry, gap: &Range<u64>) -> Option<Cause> {
@@ -207,11 +231,14 @@ fn cause(entry: &Entry, gap: &Range<u64>) -> Option<Cause> {
             let duration_ms = promotion.phases_ms.values().sum::<f64>() as u64;
             match promotion.reason {
                 AppointReason::Bootstrap => None,
+                _ if promotion.is_restore() => explains(duration_ms).then_some(Cause::Restore),
                 AppointReason::Switchover => explains(duration_ms).then_some(Cause::Switchover),
                 _ => explains(duration_ms + RECOVERY_MS).then_some(Cause::Failover),
             }
         }
-        Event::Restore(restore) if !restore.drill && explains(restore.duration_ms) => Some(Cause::Restore),
+        Event::Restore(restore) if !restore.drill && !restore.is_cancelled() && explains(restore.duration_ms) => {
+            Some(Cause::Restore)
+        }
         Event::Alert(alert) if alert.firing && alert.condition == Condition::NoQuorum => Some(Cause::NoQuorum),
         Event::Alert(alert) if alert.firing && alert.condition == Condition::NotWritable => Some(Cause::NotWritable),
         _ => None,
@@ -222,7 +249,15 @@ fn restores(entries: &[Entry], period: &Range<u64>, targets: Targets) -> Vec<Tim
     let timed = |entry: &Entry| {
         let Event::Restore(restore) = &entry.event else { return None };
         let target_met = restore.error.is_empty() && restore.duration_ms <= targets.restore_ms;
-        Some(TimedRestore { at_ms: entry.at_ms, restore: restore.clone(), target_met })
+        (!restore.is_cancelled()).then(|| TimedRestore { at_ms: entry.at_ms, restore: restore.clone(), target_met })
+    };
+    entries.iter().filter(|entry| period.contains(&entry.at_ms)).filter_map(timed).collect()
+}
+
+fn disposals(entries: &[Entry], period: &Range<u64>) -> Vec<TimedDisposal> {
+    let timed = |entry: &Entry| {
+        let Event::Disposal(disposal) = &entry.event else { return None };
+        Some(TimedDisposal { at_ms: entry.at_ms, disposal: disposal.clone() })
     };
     entries.iter().filter(|entry| period.contains(&entry.at_ms)).filter_map(timed).collect()
 }

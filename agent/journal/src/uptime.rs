@@ -19,6 +19,9 @@ pub struct Span {
     pub epoch: Epoch,
     /// Whether the primary's own agent saw it. Others hear of it from the Raft leader, and miss short stalls.
     pub direct: bool,
+    /// Whether it began when a commit stall ended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub after_stall: bool,
 }
 
 /// What a member knows after one turn of its event loop.
@@ -80,6 +83,6 @@ impl Uptime {
                 return None;
             }
         }
-        self.open.replace(Span { from_ms: writable_ms, to_ms: writable_ms, epoch, direct })
+        self.open.replace(Span { from_ms: writable_ms, to_ms: writable_ms, epoch, direct, after_stall: has_stalled })
     }
 }

@@ -10,7 +10,7 @@ use regent_core::{Epoch, MemberId};
 use serde::{Deserialize, Serialize};
 
 use crate::alerts::{Alerts, Condition};
-use crate::{Event, Promotion, Restore};
+use crate::{Entry, Event, Promotion, Restore};
 
 /// Missed backup times that one step records.
 const DUE_MAX: usize = 100;
@@ -54,6 +54,7 @@ pub struct Watch {
     backup_ms: u64,
     drill_ms: u64,
     restore_ms: u64,
+    disposal_seq: u64,
     /// The ID and start of the running restore.
     restore: Option<(String, u64)>,
 }
@@ -74,6 +75,13 @@ impl Watch {
         events.extend(status.backups.into_iter().flat_map(|backups| self.backups(backups)));
         events.extend(status.restore.and_then(|restore| self.restore(status.now_ms, restore)));
         events
+    }
+
+    /// Returns the new ones of the repository's disposal records. The archiver cannot add events of another kind this way.
+    pub fn disposals(&mut self, mut records: Vec<Entry>) -> Vec<(u64, Event)> {
+        records.retain(|record| record.seq > self.disposal_seq && matches!(record.event, Event::Disposal(_)));
+        self.disposal_seq = records.last().map_or(self.disposal_seq, |record| record.seq);
+        records.into_iter().map(|record| (record.at_ms, record.event)).collect()
     }
 
     /// Whether an alert can end only with the Raft leader's view of the other members.

@@ -8,12 +8,13 @@ use regent_core::state::{AppointReason, HistoryEntry, Outcome, SyncMode};
 use regent_core::view::{CertificateView, ClusterView, MemberView, SyncView, VolumeView};
 use regent_core::{Epoch, MemberId};
 use regent_journal::alerts::{Alerts, Condition, Finding};
+use regent_journal::disposal::Disposal;
 use regent_journal::report::{Cause, Report, Targets};
 use regent_journal::store::Store;
 use regent_journal::throttle::Throttle;
 use regent_journal::uptime::{Observation, Span, Uptime};
 use regent_journal::watch::{Status, Watch};
-use regent_journal::{Entry, Event, Request, Restore, export, merge};
+use regent_journal::{Entry, Event, Promotion, Request, Restore, export, merge};
 
 fn entries(events: Vec<(u64, Event)>) -> Vec<Entry> {
     let entry = |(seq, (at_ms, event))| Entry { member: "m1".to_owned(), seq, at_ms, summary: String::new(), event };
@@ -21,7 +22,10 @@ fn entries(events: Vec<(u64, Event)>) -> Vec<Entry> {
 }
 
 fn writable(from_s: u64, to_s: u64, epoch: u64, direct: bool) -> (u64, Event) {
-    (to_s * 1000, Event::Writable(Span { from_ms: from_s * 1000, to_ms: to_s * 1000, epoch: Epoch(epoch), direct }))
+    (
+        to_s * 1000,
+        Event::Writable(Span { from_ms: from_s * 1000, to_ms: to_s * 1000, epoch: Epoch(epoch), direct, after_stall: false }),
+    )
 }
 
 fn report(events: Vec<(u64, Event)>) -> Report {
@@ -177,6 +181,46 @@ fn a_restore_that_fails_at_once_is_recorded_once() {
 fn a_short_restore_does_not_make_a_long_outage_planned() {
     let restore = Restore { drill: false, target: String::new(), duration_ms: 2000, error: String::new() };
     assert_eq!(report(vec![writable(0, 10, 1, true), (11_000, Event::Restore(restore))]).planned_downtime_ms, 0);
+}
+
+#[test]
+fn a_cancelled_restore_misses_no_target() {
+    let restore = Restore { drill: false, target: String::new(), duration_ms: 2000, error: Restore::CANCELLED.to_owned() };
+    assert_eq!(report(vec![(11_000, Event::Restore(restore))]).restore_target_met, None);
+}
+
+#[test]
+fn the_promotion_of_a_restore_is_named_and_planned() {
+    let promotion = Event::Promotion(Promotion {
+        epoch: Epoch(2),
+        primary: "m1".to_owned(),
+        former: None,
+        reason: AppointReason::Restart,
+        outcome: Outcome::Served,
+        why: "restored: latest".to_owned(),
+        phases_ms: [].into(),
+        lost: 0,
+        notify: false,
+    });
+    assert!(promotion.summary().starts_with("Restore: m1 is primary"));
+    assert_eq!(report(vec![writable(0, 10, 1, true), (11_000, promotion), writable(12, 100, 2, true)]).planned_downtime_ms, 2000);
+}
+
+#[test]
+fn a_short_stall_has_a_cause() {
+    let causes = [true, false].map(|after_stall| {
+        let after = Span { from_ms: 11_000, to_ms: 100_000, epoch: Epoch(1), direct: true, after_stall };
+        report(vec![writable(0, 10, 1, true), (after.to_ms, Event::Writable(after))]).outages[0].cause
+    });
+    assert_eq!(causes, [Cause::NotWritable, Cause::NoEvidence]);
+}
+
+#[test]
+fn a_disposal_is_reported_once_with_its_outcome() {
+    let disposal = |at_ms, finished| (at_ms, Event::Disposal(Disposal { finished, ..Disposal::default() }));
+    let rows = export::report_rows(&report(vec![disposal(1, false), disposal(2, true), disposal(2, false)]));
+    let results: Vec<&str> = rows.iter().filter(|row| row[0] == "disposal").map(|row| row[4].as_str()).collect();
+    assert_eq!(results, ["unfinished", "deleted"]);
 }
 
 #[test]

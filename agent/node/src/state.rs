@@ -2,6 +2,7 @@
 
 pub mod backup_status;
 pub mod database_ca;
+pub mod disposals;
 pub mod exchange;
 pub mod journal_outbox;
 pub mod record;

@@ -24,11 +24,7 @@ impl Place {
             if reign > from.0 {
                 continue;
             }
-            let indexes = self.store.list(&format!("{}/{reign}", name::INDEX), None).await?;
-            let spans = indexes.iter().filter_map(|(name, _)| {
-                let (first, last) = name.split_once('-')?;
-                Some((first.parse::<u64>().ok()?, last.parse::<u64>().ok()?))
-            });
+            let spans = self.index_ranges(reign).await?.into_iter();
             // The index first: what it names must be there.
             for (first, last) in spans.filter(|(_, last)| reign < from.0 || *last < from.1) {
                 self.store.delete(&name::index(reign, first, last)).await?;
@@ -40,6 +36,15 @@ impl Place {
             }
         }
         Ok(())
+    }
+
+    /// The first and last piece of each index of an epoch, in order.
+    pub(super) async fn index_ranges(&self, reign: Reign) -> Result<Vec<(u64, u64)>, Error> {
+        let range = |(name, _): &(String, u64)| {
+            let (first, last) = name.split_once('-')?;
+            Some((first.parse().ok()?, last.parse().ok()?))
+        };
+        Ok(self.store.list(&format!("{}/{reign}", name::INDEX), None).await?.iter().filter_map(range).collect())
     }
 
     async fn delete_pieces(&self, reign: Reign, numbers: impl IntoIterator<Item = u64>) -> Result<(), Error> {

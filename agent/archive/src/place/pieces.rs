@@ -48,7 +48,9 @@ impl Place {
     async fn behind(&self, reign: Reign, last: Option<&str>) -> Result<Vec<Piece>, Error> {
         let names = self.store.list(&format!("{}/{reign}", name::LOG), last).await?;
         let numbers = names.iter().filter_map(|(name, _)| name.parse::<u64>().ok());
-        stream::iter(numbers).map(|number| self.header(reign, number)).buffered(MANY).try_collect().await
+        // A disposal may delete a piece after it was listed.
+        let headers = stream::iter(numbers).map(|number| self.find_header(reign, number)).buffered(MANY);
+        Ok(headers.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
     }
 
     /// What a piece says of itself.
@@ -59,6 +61,14 @@ impl Place {
             start = self.store.get(&name).await?;
         }
         split(&name, &start).map(|(piece, _)| piece)
+    }
+
+    /// The same, or `None` if the piece was deleted. The disposal deadline can delete even the newest.
+    pub(crate) async fn find_header(&self, reign: Reign, number: u64) -> Result<Option<Piece>, Error> {
+        match self.header(reign, number).await {
+            Err(Error::Missing { .. }) => Ok(None),
+            found => found.map(Some),
+        }
     }
 
     /// Makes the object of a piece: what is known of it, then the bytes of its extents in their order.

@@ -42,13 +42,12 @@ impl Shipper {
             None => self.last_before(serving, &epochs).await?,
         };
         let stored = match before {
-            Some((reign, number)) => {
-                let mut piece = self.place.header(reign, number).await?;
+            Some((reign, number)) => self.place.find_header(reign, number).await?.map(|mut piece| {
                 if let Some(began) = epochs.get(&reign) {
                     piece.add_ancestors(&began.position);
                 }
-                Some((piece.reaches, piece.complete))
-            }
+                (piece.reaches, piece.complete)
+            }),
             None => None,
         };
         let complete = stored.as_ref().map_or(serving.asked, |(_, complete)| *complete);
@@ -116,10 +115,10 @@ impl Shipper {
     /// The newest piece of an epoch whose last transaction this server has, too.
     async fn last_common(&self, reign: Reign, newest: u64) -> Result<Option<(Reign, u64)>, Error> {
         let numbers = (1..=newest).rev().take(usize::try_from(COMPARED).unwrap_or(usize::MAX));
-        let headers = stream::iter(numbers).map(|number| self.place.header(reign, number)).buffered(MANY);
-        let pieces: Vec<Piece> = headers.try_collect().await?;
+        let headers = stream::iter(numbers).map(|number| self.place.find_header(reign, number)).buffered(MANY);
+        let pieces: Vec<Option<Piece>> = headers.try_collect().await?;
         let ends: Vec<(u64, (String, Timestamp))> =
-            pieces.into_iter().filter_map(|piece| Some((piece.number, piece.last?))).collect();
+            pieces.into_iter().flatten().filter_map(|piece| Some((piece.number, piece.last?))).collect();
         let (data, among) = (self.data.clone(), ends.iter().map(|(_, last)| last.clone()).collect::<Vec<_>>());
         let known = blocking(move || known(&data, &among).map_err(unreadable)).await?;
         let common = ends.iter().zip(known).find(|(_, known)| *known).map(|((number, _), _)| (reign, *number));

@@ -19,6 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep};
 
+use super::disposals::Disposals;
 use super::inventory::Inventory;
 
 /// How often the store is asked which bases there are.
@@ -96,10 +97,10 @@ fn not_looked_after(error: &Error) -> String {
 
 impl Retention {
     /// Call it within a [`tokio::task::LocalSet`].
-    pub(super) fn start(kept: RetentionScope) -> Self {
+    pub(super) fn start(kept: RetentionScope, disposals: Disposals) -> Self {
         let (tell, news) = watch::channel(RetentionReport::default());
         let again = Rc::new(Notify::new());
-        let task = spawn_local(kept.look_after(tell, Rc::clone(&again)));
+        let task = spawn_local(kept.look_after(disposals, tell, Rc::clone(&again)));
         Self { news, again, task }
     }
 
@@ -126,11 +127,21 @@ impl Drop for Retention {
 // === impl RetentionScope ===
 
 impl RetentionScope {
-    async fn look_after(self, tell: watch::Sender<RetentionReport>, again: Rc<Notify>) {
+    async fn look_after(self, mut disposals: Disposals, tell: watch::Sender<RetentionReport>, again: Rc<Notify>) {
         let (mut known, begun) = (None, (Timestamp::now(), Instant::now()));
         loop {
             let now = believed(Timestamp::now(), begun.0, begun.1.elapsed());
-            let trouble = self.look(&mut known, &tell, now).await.unwrap_or_else(|error| error.to_string());
+            let looked = Instant::now();
+            let result = self.look(&mut known, &tell, now).await;
+            let (is_readable, trouble) = (result.is_ok(), result.unwrap_or_else(|error| error.to_string()));
+            // After a failed look, the alert must not wait for more requests to time out.
+            if let Some(scanned) = known.as_ref().map(|known| known.at).filter(|_| is_readable)
+                && Box::pin(disposals.step(&self, now, scanned >= looked)).await
+            {
+                known = None;
+                let _repeated_soon = self.look(&mut known, &tell, now).await;
+            }
+            let trouble = disposals.trouble.clone().filter(|_| trouble.is_empty()).unwrap_or(trouble);
             let is_new = tell.send_if_modified(|news| std::mem::replace(&mut news.trouble, trouble.clone()) != trouble);
             if is_new && !trouble.is_empty() {
                 tracing::warn!("{trouble}");

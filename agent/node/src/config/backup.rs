@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use regent_archive::{Keep, Schedule, StoreSettings};
+use regent_journal::disposal::check_deadline;
 use serde::Deserialize;
 
 /// Backups; the same on all members.
@@ -41,6 +42,10 @@ pub struct Backup {
     /// each of `keep.weeks` weeks and `keep.months` months. Default: 7 days, 4 weeks, 12 months.
     #[serde(default)]
     pub keep: Keep,
+    /// [Disposal deadline](../backup/backups.md#disposal-deadline) in days. Older backups are deleted, even the last one. `keep`
+    /// must fit within it. Default: none.
+    #[serde(default)]
+    pub dispose_after_days: Option<u32>,
 }
 
 fn default_interval() -> u64 {
@@ -63,6 +68,10 @@ impl Backup {
         }
         if self.keep.days == 0 {
             return Err("backup.keep.days: must be at least 1".to_owned());
+        }
+        if let Some(days) = self.dispose_after_days {
+            let keep = [self.keep.days, self.keep.weeks, self.keep.months].map(u64::from);
+            check_deadline(days, keep).map_err(|error| format!("backup.dispose_after_days: {error}"))?;
         }
         if let Some(folder) = self.scratch.as_ref().filter(|folder| !folder.is_absolute() || folder.parent().is_none()) {
             return Err(format!("backup.scratch: {} is not an absolute path of a directory", folder.display()));

@@ -12,7 +12,7 @@ use regent_journal::uptime::Span;
 use regent_journal::watch::{Status, Watch};
 use regent_node::clock;
 use regent_node::config::Config;
-use regent_node::state::{backup_status, journal_outbox};
+use regent_node::state::{backup_status, disposals, journal_outbox};
 use regent_sys::file::{write_private, write_shared};
 use serde::{Deserialize, Serialize};
 
@@ -84,6 +84,9 @@ impl Recorder {
 
     fn tick(&mut self, tick: u64) -> io::Result<()> {
         let mut events = self.look();
+        if self.config.backup.is_some() && tick.is_multiple_of(CHECKPOINT_TICKS) {
+            events.extend(self.checkpoint.watch.disposals(disposals::read(&self.shared.exchange)));
+        }
         if tick.is_multiple_of(DROPPED_TICKS) {
             let count = self.journal.dropped.swap(0, Ordering::Relaxed) + lock(&self.journal.store).take_dropped();
             events.extend((count > 0).then(|| (clock::wall_ms(), Event::Dropped { count })));

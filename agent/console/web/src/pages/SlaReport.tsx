@@ -2,12 +2,25 @@ import { useMutation } from "@tanstack/react-query";
 import { useState } from "react";
 import { downloadCsv } from "../api/client";
 import { refresh, useReading } from "../api/queries";
-import type { Report } from "../api/types";
-import { count, duration, label, monthQuery, NONE, percent, recentMonths, utc } from "../model/format";
+import type { Report as Totals } from "../api/types";
+import { bytes, count, duration, label, monthQuery, NONE, percent, recentMonths, utc } from "../model/format";
 import { Field, Form, Select } from "../ui/controls";
 import { Badge, Empty, ErrorNotice, MissingJournals, Pending } from "../ui/feedback";
 import { Card, Page, Stat, Time } from "../ui/layout";
 import { Table } from "../ui/Table";
+
+interface Disposal {
+  at_ms: number;
+  history: string;
+  after_days: number;
+  bases: string[];
+  log_objects: number;
+  bytes: number;
+  overdue_ms: number | null;
+  finished: boolean;
+}
+
+type Report = Totals & { disposals: Disposal[] };
 
 export function SlaReport() {
   const [months] = useState(recentMonths);
@@ -50,6 +63,7 @@ function Month({ report }: { report: Report }) {
       <Figures report={report} />
       <Outages report={report} />
       <Recovery report={report} />
+      {report.disposals.length > 0 && <Disposals report={report} />}
     </>
   );
 }
@@ -108,6 +122,28 @@ function Outages({ report: { from_ms, to_ms, outages } }: { report: Report }) {
         </div>
       </div>
       <Table columns={["Start (UTC)", "Duration", "Cause", "Detail"]} rows={rows} empty="No outages in this period." />
+    </Card>
+  );
+}
+
+function DisposalResult({ finished, overdue_ms }: Disposal) {
+  if (!finished) return <Badge tone="bad">Unfinished</Badge>;
+  if (overdue_ms === null) return <Badge tone="good">Deleted</Badge>;
+  return <Badge tone="bad">Overdue log from {utc(overdue_ms)}</Badge>;
+}
+
+function Disposals({ report }: { report: Report }) {
+  const rows = report.disposals.map((each) => [
+    <Time ms={each.at_ms} />,
+    count(each.after_days, "day"),
+    <DisposalResult {...each} />,
+    [...each.bases, count(each.log_objects, "log object")].join(", "),
+    bytes(each.bytes),
+    each.history,
+  ]);
+  return (
+    <Card title="Backup disposals">
+      <Table columns={["Time (UTC)", "Deadline", "Result", "Backups", "Size", "Backup history"]} rows={rows} />
     </Card>
   );
 }

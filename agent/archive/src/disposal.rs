@@ -1,0 +1,87 @@
+//! The disposal deadline: decides what is too old to exist. Unlike retention, it does not spare the last backup. Pure.
+
+use jiff::Timestamp;
+
+use crate::catalogue::{Base, Catalogue};
+use crate::layout::{BaseId, Piece};
+use crate::retention::Expired;
+
+/// What one backup history has from before `cutoff`, without the log that younger backups need. `names` are those of all base
+/// backups, finished or not. `is_archiving` says that the log will be continued, however old its end is.
+#[must_use]
+pub fn due(catalogue: &Catalogue, names: &[BaseId], cutoff: Timestamp, is_archiving: bool) -> Expired {
+    let is_old = |id: &&BaseId| {
+        let finished = catalogue.bases().iter().find(|base| base.id == **id);
+        id.time().is_some_and(|begun| finished.map_or(begun, |base| base.manifest.at) < cutoff)
+    };
+    let bases: Vec<BaseId> = names.iter().filter(is_old).cloned().collect();
+    let remaining: Vec<&Base> = catalogue.bases().iter().filter(|base| !bases.contains(&base.id)).collect();
+    let line = catalogue.line();
+    let continued = line.len().checked_sub(1).filter(|_| is_archiving || !remaining.is_empty());
+    let log_before = match first_young(line, cutoff).or(continued) {
+        // A log file can be replayed only from its start, also on a base backup that is still to be taken.
+        Some(first) => {
+            let needed = remaining.iter().filter_map(|base| catalogue.needed_from(base));
+            needed.chain(line.get(catalogue.file_start(first))).map(|piece| (piece.reign, piece.number)).min()
+        }
+        None => line.last().map(|last| (last.reign, last.number + 1)),
+    };
+    Expired { bases, log_before }
+}
+
+fn first_young(line: &[Piece], cutoff: Timestamp) -> Option<usize> {
+    let first = line.iter().position(|piece| piece.complete >= cutoff)?;
+    // The pieces of a backlog repeat the time of the piece before them, although their transactions are younger.
+    Some(first - line[..first].windows(2).rev().take_while(|pair| pair[0].complete == pair[1].complete).count())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use regent_core::{EngineKind, Position};
+
+    use super::*;
+    use crate::layout::{Extent, Manifest, Reign};
+
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
+    /// The first piece that stays at the cutoff 100. Each is given by its time and its offset in the log file.
+    fn first_kept(pieces: &[(i64, u64)], is_archiving: bool) -> u64 {
+        let piece = |(number, &(second, offset)): (u64, &(i64, u64))| -> Piece {
+            let header = serde_json::json!({
+                "reign": Reign::default(), "number": number, "complete": at(second),
+                "extents": [Extent { file: "binlog".to_owned(), offset, bytes: 1 }],
+                "reaches": Position::empty(EngineKind::Mysql),
+            });
+            serde_json::from_value(header).unwrap()
+        };
+        let log = BTreeMap::from([(Reign::default(), (1..).zip(pieces).map(piece).collect())]);
+        due(&Catalogue::new(Vec::new(), log, BTreeMap::new()), &[], at(100), is_archiving).log_before.unwrap().1
+    }
+
+    #[test]
+    fn a_log_file_stays_whole_while_it_is_young_or_open() {
+        assert_eq!(first_kept(&[(1, 0), (2, 0), (3, 1), (100, 2)], false), 2);
+        assert_eq!([true, false].map(|is_archiving| first_kept(&[(1, 0), (2, 0), (3, 1)], is_archiving)), [2, 4]);
+    }
+
+    #[test]
+    fn a_backlog_is_as_young_as_its_end() {
+        assert_eq!(first_kept(&[(1, 0), (2, 0), (2, 0), (2, 0), (150, 0)], false), 3);
+    }
+
+    #[test]
+    fn old_backups_and_uploads_are_due_and_foreign_names_are_not() {
+        let base = |second| {
+            let manifest = Manifest::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql), at(second));
+            Base { id: BaseId::new(at(second), 1), manifest, verified: None }
+        };
+        let catalogue = Catalogue::new(vec![base(99), base(100)], BTreeMap::new(), BTreeMap::new());
+        let mut names = [98, 99, 100, 101].map(|second| base(second).id).to_vec();
+        names.extend(["0-mine", "19700101T000001Z-00000001-copy"].map(|name| name.parse::<BaseId>().unwrap()));
+        assert_eq!(due(&catalogue, &names, at(100), true).bases, names[..2]);
+    }
+}

@@ -1,0 +1,39 @@
+//! The records of disposals. They hold no user data, so they are not encrypted and never expire.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::{Error, Store};
+
+/// The records of all clusters of one name.
+#[derive(Clone, Debug)]
+pub struct DisposalLog(Store);
+
+impl DisposalLog {
+    /// Sends no request yet.
+    #[must_use]
+    pub fn open(store: &Store, cluster: &str) -> Self {
+        Self(store.below(cluster).below("disposals"))
+    }
+
+    /// The sequence numbers above `after`, in order.
+    pub async fn list(&self, after: u64) -> Result<Vec<u64>, Error> {
+        let objects = self.0.list("", Some(&name(after))).await?;
+        let seq = |(file, _): &(String, u64)| file.strip_suffix(".json")?.parse::<u64>().ok().filter(|seq| name(*seq) == *file);
+        Ok(objects.iter().filter_map(seq).collect())
+    }
+
+    /// Reads one record.
+    pub async fn get<T: DeserializeOwned>(&self, seq: u64) -> Result<T, Error> {
+        self.0.get_json(&name(seq)).await
+    }
+
+    /// Stores a record under an unused number.
+    pub async fn put<T: Serialize + Sync>(&self, seq: u64, record: &T) -> Result<(), Error> {
+        self.0.put_json(&name(seq), record).await
+    }
+}
+
+fn name(seq: u64) -> String {
+    format!("{seq:020}.json")
+}

@@ -1,0 +1,136 @@
+//! Lists and deletes the objects that are past the disposal deadline. It touches only names that Regent writes.
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use jiff::Timestamp;
+
+use super::{MANY, Place};
+use crate::disposal;
+use crate::error::Error;
+use crate::layout::{BaseId, Piece, Reign, name};
+
+/// What a disposal deletes from one backup history.
+#[derive(Debug, Default)]
+pub struct Disposable {
+    /// Base backups, finished or not.
+    pub bases: Vec<BaseId>,
+    /// The number of WAL or binlog objects.
+    pub log_objects: u64,
+    /// The size of everything.
+    pub bytes: u64,
+    /// Whether a finished base backup stays.
+    pub leaves_bases: bool,
+    /// The time of the oldest WAL or binlog that stays.
+    pub log_since: Option<Timestamp>,
+    /// Manifests and indexes.
+    listings: Vec<String>,
+    data: Vec<String>,
+}
+
+impl Disposable {
+    /// Whether there is nothing to delete.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.listings.is_empty() && self.data.is_empty()
+    }
+}
+
+impl Place {
+    /// Finds the objects of [`disposal::due`], and changes nothing.
+    pub async fn disposable(&self, cutoff: Timestamp, is_archiving: bool) -> Result<Disposable, Error> {
+        let (names, catalogue) = (self.base_names().await?, self.catalogue().await?);
+        let due = disposal::due(&catalogue, &names, cutoff, is_archiving);
+        let leaves_bases = catalogue.bases().iter().any(|base| !due.bases.contains(&base.id));
+        let mut found = Disposable { leaves_bases, ..Disposable::default() };
+        for base in due.bases {
+            self.add_base(&mut found, base).await?;
+        }
+        let Some((bound, last)) = due.log_before.zip(catalogue.line().last()) else { return Ok(found) };
+        let reigns = self.store.folders(name::LOG).await?;
+        for reign in reigns.iter().filter_map(|folder| folder.parse::<Reign>().ok()).filter(|reign| *reign <= bound.0) {
+            let before = if reign == bound.0 { bound.1 } else { u64::MAX };
+            let is_open = reign == last.reign && before <= last.number;
+            let kept = self.add_log(&mut found, (reign, before), is_open, cutoff).await?;
+            let stays = |piece: &&Piece| piece.reign == reign && piece.number >= kept;
+            found.log_since = found.log_since.or_else(|| catalogue.line().iter().find(stays).map(|piece| piece.complete));
+        }
+        Ok(found)
+    }
+
+    /// Deletes manifests and indexes first, so a crash leaves no incomplete backup listed. The next run finds the rest.
+    pub async fn dispose(&self, found: &Disposable) -> Result<(), Error> {
+        for name in &found.listings {
+            self.store.delete(name).await?;
+        }
+        stream::iter(&found.data).map(|name| self.store.delete(name)).buffered(MANY).try_collect().await
+    }
+
+    async fn add_base(&self, found: &mut Disposable, base: BaseId) -> Result<(), Error> {
+        let (folder, mut exists) = (format!("{}/{base}", name::BASES), false);
+        for (file, bytes) in self.store.list(&folder, None).await? {
+            let object = format!("{folder}/{file}");
+            let part = file.strip_prefix("part/").and_then(|number| number.parse().ok());
+            if object == name::manifest(&base) {
+                found.listings.push(object);
+            } else if object == name::verified(&base) || part.is_some_and(|part| object == name::part(&base, part)) {
+                found.data.push(object);
+            } else {
+                continue;
+            }
+            found.bytes += bytes;
+            exists = true;
+        }
+        // A file system still lists the empty directory of a deleted backup.
+        found.bases.extend(exists.then_some(base));
+        Ok(())
+    }
+
+    /// Adds an epoch's pieces before a number. Returns the first number that stays.
+    async fn add_log(
+        &self,
+        found: &mut Disposable,
+        (reign, before): (Reign, u64),
+        is_open: bool,
+        cutoff: Timestamp,
+    ) -> Result<u64, Error> {
+        let indexes = self.index_ranges(reign).await?;
+        let before = whole_indexes(&indexes, before, is_open);
+        let folder = format!("{}/{reign}", name::LOG);
+        let due = |(file, bytes): (String, u64)| {
+            let number: u64 = file.parse().ok()?;
+            (number < before && format!("{folder}/{file}") == name::piece(reign, number)).then_some((number, bytes))
+        };
+        let pieces: Vec<(u64, u64)> = self.store.list(&folder, None).await?.into_iter().filter_map(due).collect();
+        // The catalog omits what a former primary archived after it was replaced.
+        if let Some((newest, _)) = pieces.last()
+            && self.header(reign, *newest).await?.complete >= cutoff
+        {
+            return Ok(0);
+        }
+        let indexes = indexes.into_iter().filter(|(_, last)| *last < before);
+        found.listings.extend(indexes.map(|(first, last)| name::index(reign, first, last)));
+        for (number, bytes) in pieces {
+            found.data.push(name::piece(reign, number));
+            found.log_objects += 1;
+            found.bytes += bytes;
+        }
+        Ok(before)
+    }
+}
+
+/// Lowers `before` until no remaining index names a deleted piece. In an open epoch, the archiver will still index the rest.
+fn whole_indexes(indexes: &[(u64, u64)], before: u64, is_open: bool) -> u64 {
+    let before = if is_open { before.min(indexes.last().map_or(0, |(_, last)| last.saturating_add(1))) } else { before };
+    indexes.iter().rev().fold(before, |before, (first, last)| if *last >= before { before.min(*first) } else { before })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_index_names_a_deleted_piece() {
+        let indexes = [(1, 10), (11, 20), (15, 30)];
+        assert_eq!([10, 11, 25, 35].map(|before| whole_indexes(&indexes, before, false)), [1, 11, 11, 35]);
+        assert_eq!([whole_indexes(&indexes, 35, true), whole_indexes(&[], 35, true)], [31, 0]);
+    }
+}

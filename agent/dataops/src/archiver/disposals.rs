@@ -1,0 +1,100 @@
+//! The primary's part of the disposal deadline. It applies a configured deadline, and passes all records on to the agent, also
+//! those of `regent dispose`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use regent_archive::DisposalLog;
+use regent_archive::layout::cluster_and_life;
+use regent_node::config::Config;
+use regent_node::config::source::Source;
+use regent_node::state::disposals;
+use tokio::time::Instant;
+
+use super::retention::RetentionScope;
+use crate::dispose::Run;
+
+const INTERVAL: Duration = Duration::from_secs(3600);
+const RETRY: Duration = Duration::from_secs(900);
+/// Records in the agent's file.
+const PASSED_MAX: usize = 200;
+
+pub(super) struct Disposals {
+    source: Source,
+    member: String,
+    exchange: PathBuf,
+    after_days: Option<u32>,
+    due: Instant,
+    /// Why the last run failed.
+    pub(super) trouble: Option<String>,
+}
+
+impl Disposals {
+    pub(super) fn new(source: &Source, config: &Config) -> Self {
+        // A local disk has no second clock, so a host that boots with a wrong one gets time to correct it.
+        let is_directory = config.backup.as_ref().is_some_and(|backup| backup.store.starts_with("file://"));
+        Self {
+            source: source.clone(),
+            member: config.member.name.clone(),
+            exchange: config.exchange().to_owned(),
+            after_days: deadline(config),
+            due: Instant::now() + if is_directory { INTERVAL } else { Duration::ZERO },
+            trouble: None,
+        }
+    }
+
+    /// Returns whether there is a new record. `has_scanned` says that retention has just read the repository.
+    pub(super) async fn step(&mut self, scope: &RetentionScope, now: Timestamp, has_scanned: bool) -> bool {
+        let is_due = self.due <= Instant::now();
+        if is_due {
+            let applied = self.apply(scope, now).await;
+            self.due = Instant::now() + if applied.is_ok() { INTERVAL } else { RETRY };
+            self.trouble = applied.err().map(|error| format!("cannot apply the disposal deadline: {error:#}"));
+        }
+        let passed = self.pass_on(scope, is_due || has_scanned).await;
+        passed.inspect_err(|error| tracing::warn!("Cannot read the disposal records: {error:#}")).unwrap_or(false)
+    }
+
+    async fn apply(&self, scope: &RetentionScope, now: Timestamp) -> anyhow::Result<()> {
+        let Some(at_start) = self.after_days else { return Ok(()) };
+        // A raised or removed deadline must not wait for a restart. A pod's environment cannot change.
+        let current = if self.source.is_pod() { self.after_days } else { deadline(&self.source.load_alone()?) };
+        let Some(current) = current else { return Ok(()) };
+        let run = Run {
+            store: &scope.store,
+            cluster: &scope.cluster,
+            cluster_id: Some(cluster_and_life(&scope.founding).0),
+            archiving: Some(&scope.founding),
+            author: &self.member,
+            after_days: current.max(at_start),
+            dry_run: false,
+        };
+        for disposal in run.apply(now).await?.0 {
+            tracing::info!("Deleted {}", disposal.scope());
+        }
+        Ok(())
+    }
+
+    async fn pass_on(&self, scope: &RetentionScope, may_be_first: bool) -> anyhow::Result<bool> {
+        let mut entries = disposals::read(&self.exchange);
+        // Requests cost money, and most repositories never get a record.
+        if entries.is_empty() && !may_be_first {
+            return Ok(false);
+        }
+        let log = DisposalLog::open(&scope.store, &scope.cluster);
+        let new = log.list(entries.last().map_or(0, |entry| entry.seq)).await?;
+        if new.is_empty() {
+            return Ok(false);
+        }
+        for seq in new.into_iter().take(PASSED_MAX) {
+            entries.push(log.get(seq).await?);
+        }
+        disposals::write(&self.exchange, &entries[entries.len().saturating_sub(PASSED_MAX)..])?;
+        Ok(true)
+    }
+}
+
+fn deadline(config: &Config) -> Option<u32> {
+    config.backup.as_ref()?.dispose_after_days
+}

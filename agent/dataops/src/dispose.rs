@@ -1,0 +1,189 @@
+//! Applies the disposal deadline to one cluster's backups, for `regent dispose` and the archiver.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use anyhow::bail;
+use jiff::{SignedDuration, Timestamp};
+use regent_archive::layout::cluster_and_life;
+use regent_archive::{DisposalLog, Error, Place, Store, StoreSettings};
+use regent_core::Reason;
+use regent_journal::disposal::{Disposal, parse_deadline};
+use regent_journal::{Entry, Event};
+
+const DAY_MS: u64 = 86_400_000;
+
+// Arguments of `regent dispose`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// Use this backup repository. For a cluster on Kubernetes, append /NAMESPACE.
+    #[arg(long, value_name = "URL")]
+    store: String,
+    /// Read the repository's options from this file, one `name = value` per line.
+    #[arg(long, value_name = "FILE")]
+    store_options: Option<PathBuf>,
+    /// Delete backups of the cluster with this name.
+    #[arg(long, value_name = "NAME")]
+    cluster: String,
+    /// Select the cluster with this ID. Required if several clusters had the name.
+    #[arg(long, value_name = "ID")]
+    cluster_id: Option<String>,
+    /// Delete what is older than this number of days, such as 90d.
+    #[arg(long, value_name = "DAYS", value_parser = parse_deadline)]
+    older_than: u32,
+    /// Show what would be deleted, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// One run of the deadline.
+pub(crate) struct Run<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) cluster: &'a str,
+    pub(crate) cluster_id: Option<&'a str>,
+    /// The backup history to which this process archives.
+    pub(crate) archiving: Option<&'a str>,
+    /// Stands in the records as their member.
+    pub(crate) author: &'a str,
+    pub(crate) after_days: u32,
+    pub(crate) dry_run: bool,
+}
+
+/// `regent dispose`.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    crate::command::block_on(async {
+        let settings = StoreSettings { store: args.store.clone(), options_file: args.store_options.clone(), key_file: None };
+        let run = Run {
+            store: &Store::open(&settings)?,
+            cluster: &args.cluster,
+            cluster_id: args.cluster_id.as_deref(),
+            archiving: None,
+            author: "regent dispose",
+            after_days: args.older_than,
+            dry_run: args.dry_run,
+        };
+        let (disposals, is_empty) = run.apply(Timestamp::now()).await?;
+        if args.json {
+            println!("{:#}", serde_json::json!({ "dry_run": args.dry_run, "disposals": disposals, "empty": is_empty }));
+            return Ok(());
+        }
+        for disposal in &disposals {
+            println!("{} {}.", if args.dry_run { "Would delete" } else { "Deleted" }, disposal.scope());
+        }
+        if is_empty {
+            println!("No backup of this cluster {}.", if args.dry_run { "would remain" } else { "remains" });
+        } else if disposals.is_empty() {
+            println!("Nothing is due for disposal.");
+        }
+        Ok(())
+    })
+}
+
+impl Run<'_> {
+    /// Returns the disposals, and whether they leave no backup.
+    pub(crate) async fn apply(&self, now: Timestamp) -> anyhow::Result<(Vec<Disposal>, bool)> {
+        let all = self.store.foundings(self.cluster).await?.into_iter().map(|founding| founding.id).collect();
+        let histories = select(all, self.cluster_id)?;
+        // Both clocks must say that the deadline has passed. Reading the repository's takes a write.
+        let now = if self.dry_run { now } else { now.min(self.store.clock(self.cluster).await?) };
+        let (mut disposals, mut is_empty, mut failure) = (Vec::new(), true, None);
+        for history in &histories {
+            // A damaged history must not keep the others beyond the deadline.
+            match Box::pin(self.apply_to(history, now)).await {
+                Ok((disposal, leaves_nothing)) => {
+                    disposals.extend(disposal);
+                    is_empty &= leaves_nothing;
+                }
+                Err(error) => failure = Some(anyhow::Error::from(error).context(format!("backup history {history}"))),
+            }
+        }
+        failure.map_or(Ok((disposals, is_empty)), Err)
+    }
+
+    async fn apply_to(&self, history: &str, now: Timestamp) -> Result<(Option<Disposal>, bool), Error> {
+        let cutoff = now.checked_sub(SignedDuration::from_hours(24 * i64::from(self.after_days))).unwrap_or(Timestamp::MIN);
+        let (place, log) = (Place::open(self.store, self.cluster, history), DisposalLog::open(self.store, self.cluster));
+        let found = place.disposable(cutoff, self.archiving == Some(history)).await?;
+        let mut disposal = Disposal {
+            history: history.to_owned(),
+            after_days: self.after_days,
+            bases: found.bases.iter().map(ToString::to_string).collect(),
+            log_objects: found.log_objects,
+            bytes: found.bytes,
+            overdue_ms: found.log_since.map(ms).filter(|since_ms| since_ms + DAY_MS < ms(cutoff)),
+            finished: false,
+        };
+        let is_notable = !found.is_empty() || disposal.overdue_ms.is_some();
+        if is_notable && !self.dry_run {
+            if !found.is_empty() {
+                self.record(&log, ms(now), &disposal).await?;
+                place.dispose(&found).await?;
+            }
+            disposal.finished = true;
+            // An overdue log alone is recorded once a day.
+            if !found.is_empty() || log.list(ms(now).saturating_sub(DAY_MS) * 1000).await?.is_empty() {
+                self.record(&log, ms(now), &disposal).await?;
+            }
+        }
+        Ok((is_notable.then_some(disposal), !found.leaves_bases && found.log_since.is_none()))
+    }
+
+    async fn record(&self, log: &DisposalLog, at_ms: u64, disposal: &Disposal) -> Result<(), Error> {
+        let seq = log.list(at_ms * 1000).await?.pop().unwrap_or(at_ms * 1000).saturating_add(1);
+        let event = Event::Disposal(disposal.clone());
+        log.put(seq, &Entry { member: self.author.to_owned(), seq, at_ms, summary: event.summary(), event }).await
+    }
+}
+
+fn ms(at: Timestamp) -> u64 {
+    at.as_millisecond().try_into().unwrap_or(0)
+}
+
+/// The backup histories of one cluster, out of all with its name.
+fn select(mut histories: BTreeSet<String>, cluster_id: Option<&str>) -> anyhow::Result<BTreeSet<String>> {
+    histories.retain(|history| cluster_id.is_none_or(|id| cluster_and_life(history).0 == id));
+    let ids: BTreeSet<&str> = histories.iter().map(|history| cluster_and_life(history).0).collect();
+    let ids = Vec::from_iter(ids);
+    match ids.len() {
+        0 => bail!(Reason::InvalidRequest.tag("the repository has no such cluster: check --store, --cluster and --cluster-id")),
+        1 => Ok(histories),
+        _ => bail!(Reason::InvalidRequest.tag(format!("several clusters had this name, give --cluster-id: {}", ids.join(", ")))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use regent_archive::{Founding, Manifest};
+    use regent_core::{EngineKind, Position};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_clock_that_is_a_year_ahead_deletes_nothing_young() {
+        let [repository, data] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let url = format!("file://{}", repository.path().display());
+        let store = &Store::open(&StoreSettings { store: url, ..StoreSettings::default() }).unwrap();
+        let (place, engine) = (Place::open(store, "shop", "id"), EngineKind::Mysql);
+        let day = |number: i64| Timestamp::now() + SignedDuration::from_hours(24 * number);
+        place.found(&Founding { cluster: "shop".to_owned(), id: "id".to_owned(), engine, at: day(-91) }).await.unwrap();
+        let mut bases = Vec::new();
+        for manifest in [-91, -89].map(|number| Manifest::new(engine, Position::empty(engine), day(number))) {
+            bases.push(place.store_base(manifest, data.path(), &|_| ()).await.unwrap().to_string());
+        }
+        let run = Run { store, cluster: "shop", cluster_id: None, archiving: None, author: "", after_days: 90, dry_run: false };
+        assert_eq!(run.apply(day(365)).await.unwrap().0[0].bases, bases[..1]);
+    }
+
+    #[test]
+    fn a_namesake_is_never_selected() {
+        let [own, other] = ["4f0c", "91ab"].map(|start| format!("{start}0000-0000-4000-8000-000000000001"));
+        let mine = BTreeSet::from([own.clone(), format!("{own}-1")]);
+        let all: BTreeSet<String> = mine.iter().cloned().chain([other]).collect();
+        assert_eq!(select(mine.clone(), None).unwrap(), mine);
+        assert_eq!(select(all.clone(), Some(&own)).unwrap(), mine);
+        assert!(select(all.clone(), None).is_err() && select(all, Some("4f0c")).is_err());
+    }
+}
