@@ -58,6 +58,8 @@ backup:
   drillAt: ""
   # -- Retention in days, weeks and months.
   keep: 7d 4w 12m
+  # -- Disposal deadline, such as 90d: running pods delete older backups, even the last one. `keep` must fit within it.
+  disposeAfter: ""
   # -- Memory of the backup container. Empty: 512Mi for PostgreSQL, otherwise 1Gi.
   memory: ""
   # -- A volume that all pods share, mounted at /backups: { nfs: { server: …, path: … } }.

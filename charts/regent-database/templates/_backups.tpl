@@ -3,7 +3,7 @@
 {{- $all := dict }}
 {{- with .Values.backup }}
 {{- if .store }}
-{{- $all = dict "backup-store" .store "backup-secret" .secret "backup-key-secret" .keySecret "backup-at" .at "backup-drill-at" .drillAt "backup-keep" .keep "backup-memory" .memory "backup-interval" (toString .intervalSeconds) }}
+{{- $all = dict "backup-store" .store "backup-secret" .secret "backup-key-secret" .keySecret "backup-at" .at "backup-drill-at" .drillAt "backup-keep" .keep "backup-dispose-after" .disposeAfter "backup-memory" .memory "backup-interval" (toString .intervalSeconds) }}
 {{- end }}
 {{- end }}
 {{- with .Values.from }}

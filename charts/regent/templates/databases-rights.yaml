@@ -16,6 +16,7 @@ spec:
       - { apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [serviceaccounts, secrets, persistentvolumeclaims] }
       - { apiGroups: [apps], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [statefulsets] }
       - { apiGroups: [batch], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [jobs] }
+      - { apiGroups: [batch], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [cronjobs] }
       - { apiGroups: [networking.k8s.io], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [networkpolicies] }
   matchConditions:
     - name: sees-to-databases
@@ -60,7 +61,8 @@ spec:
       message: who sees to databases may make Secrets for applications and stores only
       reason: Forbidden
     - expression: >-
-        !(variables.kind in ['statefulsets', 'jobs']) || variables.privileged || [object.spec.template.spec].all(pod, !pod.?hostPID.orValue(false) &&
+        !(variables.kind in ['statefulsets', 'jobs', 'cronjobs']) || object == null || variables.privileged ||
+        [variables.kind == 'cronjobs' ? object.spec.jobTemplate.spec.template.spec : object.spec.template.spec].all(pod, !pod.?hostPID.orValue(false) &&
         !pod.?hostIPC.orValue(false) && !pod.?hostNetwork.orValue(false) && pod.?volumes.orValue([]).all(volume, !has(volume.hostPath)) &&
         (pod.containers + pod.?initContainers.orValue([])).all(one, !one.?securityContext.?privileged.orValue(false) &&
         one.?securityContext.?capabilities.?add.orValue([]).all(right, right in ['CHOWN', 'DAC_OVERRIDE', 'FOWNER', 'FSETID', 'IPC_LOCK', 'KILL',

@@ -59,6 +59,10 @@ rules:
   - apiGroups: [batch]
     resources: [jobs]
     verbs: [get, create]
+  # The disposal deadline outlives its Database, and ends when it is removed from the spec.
+  - apiGroups: [batch]
+    resources: [cronjobs]
+    verbs: [list, create, patch, delete]
   # Why a StatefulSet gets no pod, a full quota for one, is told nowhere else.
   - apiGroups: [""]
     resources: [events]
@@ -210,6 +214,44 @@ spec:
     app.kubernetes.io/component: databases
   ports:
     - { name: metrics, port: 8080, targetPort: health }
+---
+# The controller makes the same check. It is no rule of the CRD, whose cost limit would need a maximum length for `keep`.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $name }}-disposal
+  labels: {{- $labels | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - { apiGroups: [regent.dev], apiVersions: ["*"], operations: [CREATE, UPDATE], resources: [databases] }
+  matchConditions:
+    - name: has-deadline
+      expression: has(object.spec.backup) && has(object.spec.backup.disposeAfter)
+  variables:
+    - name: days
+      expression: int(string(object.spec.backup.disposeAfter).replace('d', ''))
+    # The first match counts, so the defaults come last.
+    - name: keep
+      expression: string(object.spec.backup.?keep.orValue('')) + ' 7d 4w 12m'
+  validations:
+    - expression: >-
+        variables.days > int(variables.keep.find('[0-9]+d').replace('d', '')) &&
+        variables.days >= 7 * int(variables.keep.find('[0-9]+w').replace('w', '')) &&
+        variables.days >= 30 * int(variables.keep.find('[0-9]+m').replace('m', ''))
+      message: >-
+        backup.disposeAfter contradicts backup.keep, which is 7d 4w 12m by default: raise the deadline or shorten the retention,
+        for example to "7d 4w 3m" for 90d
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ $name }}-disposal
+  labels: {{- $labels | nindent 4 }}
+spec:
+  policyName: {{ $name }}-disposal
+  validationActions: [Deny]
 ---
 # A manifest that is deleted by mistake deletes no database. A namespace that goes takes its databases along.
 apiVersion: admissionregistration.k8s.io/v1

@@ -18,6 +18,8 @@ backup() { thing regent.dev/v1alpha1 Backup "$1" ',"spec":{"database":"shop"}'; 
 border=',"spec":{"podSelector":{}}'
 set=',"spec":{"serviceName":"c","selector":{"matchLabels":{"a":"b"}},"template":{"metadata":{"labels":{"a":"b"}},"spec":{"containers":[{"name":"x","image":"none"}]}}}'
 work=',"spec":{"suspend":true,"template":{"spec":{"restartPolicy":"Never","containers":[{"name":"x","image":"none"}]}}}'
+hourly=',"spec":{"suspend":true,"schedule":"0 * * * *","jobTemplate":{'${work#,}'}}'
+cronjobs=/apis/batch/v1/namespaces/$databases/cronjobs
 cuts=/apis/snapshot.storage.k8s.io/v1/namespaces/$databases
 password=',"type":"servicebinding.io/postgresql"'
 claim=',"spec":{"accessModes":["ReadWriteOnce"],"resources":{"requests":{"storage":"1Gi"}}}'
@@ -31,6 +33,8 @@ as admin POST "/apis/apps/v1/namespaces/$databases/statefulsets" "$(thing apps/v
 as admin POST "/apis/networking.k8s.io/v1/namespaces/$databases/networkpolicies" "$(thing networking.k8s.io/v1 NetworkPolicy shop "$border")" >/dev/null
 
 as admin POST "/apis/batch/v1/namespaces/$databases/jobs" "$(thing batch/v1 Job check "$work")" >/dev/null
+as admin POST "$cronjobs" "$(thing batch/v1 CronJob dispose "$hourly")" >/dev/null
+as admin POST "$cronjobs" "$(thing batch/v1 CronJob yours "$hourly" | jq -c 'del(.metadata.labels)')" >/dev/null
 # As the storage's own kind, as far as rights need it.
 as admin POST /apis/apiextensions.k8s.io/v1/customresourcedefinitions '{"apiVersion":"apiextensions.k8s.io/v1","kind":"CustomResourceDefinition",
   "metadata":{"name":"volumesnapshots.snapshot.storage.k8s.io","annotations":{"api-approved.kubernetes.io":"unapproved, for tests of rights"}},
@@ -48,6 +52,7 @@ of() {
     configmaps) path=$core/$1 there=c-regent ;;
     persistentvolumeclaims) path=$core/$1 there=data-shop-0; made() { thing v1 PersistentVolumeClaim "$1" "$copy"; } ;;
     jobs) path=/apis/batch/v1/namespaces/$databases/$1 there=check; made() { thing batch/v1 Job "$1" "$work"; } ;;
+    cronjobs) path=$cronjobs there=dispose; made() { thing batch/v1 CronJob "$1" "$hourly"; } ;;
     volumesnapshots) path=$cuts/$1 there=noon; made() { thing snapshot.storage.k8s.io/v1 VolumeSnapshot "$1"; } ;;
     pods) path=$core/$1 there=c-0 ;;
     events) path=$core/$1 ;;
@@ -108,6 +113,7 @@ sets=/apis/apps/v1/namespaces/$databases/statefulsets
 stops() { patch "$keeper" "$sets/c" '{"spec":{"replicas":0}}'; }
 eventually not stops >/dev/null || true
 refused "nor change one of yours" "its own objects only" stops
+refused "nor delete a CronJob of yours" "its own objects only" as "$keeper" DELETE "$cronjobs/yours?$dry"
 refused "nor a Secret" "its own objects only" patch "$keeper" "$core/secrets/c-regent" '{"stringData":{"token":"x"}}'
 refused "nor make it its own" "its own objects only" patch "$keeper" "$core/secrets/c-regent" '{"metadata":{"labels":{"app.kubernetes.io/managed-by":"regent-databases"}}}'
 allowed "it writes the application's password there" patch "$keeper" "$core/secrets/c-regent" '{"stringData":{"application":"x"}}'
@@ -120,6 +126,7 @@ refused "and marks it in no other way" "its own objects only" patch "$keeper" "$
 for reach in '.volumes = [{ name: "x", hostPath: { path: "/" } }]' '.hostPID = true' '.containers[0].securityContext.privileged = true' \
   '.containers[0].securityContext.capabilities.add = ["SYS_ADMIN"]'; do
   refused "no pod that it makes has $reach" "reaches its node" as "$keeper" POST "$sets?$dry" "$(thing apps/v1 StatefulSet more "$set" | jq -c ".spec.template.spec |= ($reach)")"
+  refused "nor one of a CronJob" "reaches its node" as "$keeper" POST "$cronjobs?$dry" "$(thing batch/v1 CronJob more "$hourly" | jq -c ".spec.jobTemplate.spec.template.spec |= ($reach)")"
   refused "nor one of a Job" "reaches its node" as "$keeper" POST "/apis/batch/v1/namespaces/$databases/jobs?$dry" "$(thing batch/v1 Job more "$work" | jq -c ".spec.template.spec |= ($reach)")"
 done
 
@@ -162,6 +169,10 @@ refused "who may not read another namespace begins with no database of it" "read
 allowed "who may read it does" asks admin "\"from\":{\"database\":\"shop\",\"namespace\":\"$system\"}"
 allowed "everybody copies what is in his own" asks regent-edit '"from":{"database":"shop"}'
 refused "an instant says nothing of a store" 'or a snapshot' asks regent-edit '"from":{"store":"s3://b/p/shop","at":"2026-11-21T10:00:00Z"}'
+for keep in '' '90d 3m' '13w 3m'; do
+  refused "a disposal deadline of 90d contradicts keep: '$keep'" contradicts asks regent-edit "\"backup\":{\"disposeAfter\":\"90d\",\"keep\":\"$keep\"}"
+done
+allowed "it fits three months" asks regent-edit '"backup":{"disposeAfter":"90d","keep":"3m"}'
 refused "from names one thing" 'exactly one source' asks regent-edit '"from":{"database":"shop","store":"s3://b/p/shop"}'
 refused "who may read no Secret has none used" "allowed to read them" asks regent-edit '"backup":{"store":"s3://b/p","secret":"c-regent"}'
 allowed "who may read it may have it used" asks regent-admin '"backup":{"store":"s3://b/p","secret":"c-regent"}'

@@ -1,7 +1,7 @@
 //! Reads and writes of the objects of a cluster.
 
 use kube::Client;
-use kube::api::{Api, DynamicObject, Patch, PatchParams, PostParams};
+use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::Value;
 
@@ -94,6 +94,12 @@ impl Objects {
         let name = object.metadata.name.as_deref().unwrap_or_default();
         let params = PostParams { field_manager: Some(self.manager.to_owned()), ..PostParams::default() };
         call(self.what("write", kind, name), self.api(kind).replace(name, &params, object)).await.map(drop)
+    }
+
+    /// Deletes an object and its dependents, if it exists.
+    pub(crate) async fn delete(&self, kind: Kind, name: &str) -> Result<(), ApiError> {
+        let deleted = call(self.what("delete", kind, name), self.api(kind).delete(name, &DeleteParams::background())).await;
+        deleted.map(drop).or_else(|error| if error.code() == Some(404) { Ok(()) } else { Err(error) })
     }
 
     async fn post(&self, object: &Object, dry_run: bool) -> Result<bool, ApiError> {

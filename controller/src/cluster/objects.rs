@@ -39,6 +39,8 @@ pub enum Kind {
     PersistentVolumeClaim,
     /// `batch/v1`
     Job,
+    /// `batch/v1`
+    CronJob,
     /// `snapshot.storage.k8s.io/v1`
     VolumeSnapshot,
     /// The same, and of no namespace.
@@ -85,7 +87,7 @@ impl Kind {
             Self::NetworkPolicy => "networking.k8s.io/v1",
             Self::StatefulSet => "apps/v1",
             Self::Backup => "regent.dev/v1alpha1",
-            Self::Job => "batch/v1",
+            Self::Job | Self::CronJob => "batch/v1",
             Self::VolumeSnapshot | Self::VolumeSnapshotContent => "snapshot.storage.k8s.io/v1",
         }
     }
@@ -107,6 +109,7 @@ impl Kind {
             Self::Backup => "Backup",
             Self::PersistentVolumeClaim => "PersistentVolumeClaim",
             Self::Job => "Job",
+            Self::CronJob => "CronJob",
             Self::VolumeSnapshot => "VolumeSnapshot",
             Self::VolumeSnapshotContent => "VolumeSnapshotContent",
         }

@@ -4,7 +4,7 @@ mod snapshot;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
-use kube::api::{Api, DeleteParams, Patch, PatchParams};
+use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, ResourceExt};
 use regent_core::backup::{RestoreWish, UpgradeStep};
 use regent_core::replies::PasswordChanged;
@@ -21,6 +21,7 @@ use super::switchover;
 use crate::client::{ApiError, call};
 use crate::cluster::agents::AgentError;
 use crate::cluster::api::Objects;
+use crate::cluster::objects::Kind;
 use crate::names::{BadClusterName, ClusterName};
 
 /// Who writes these objects.
@@ -194,7 +195,9 @@ impl StepContext<'_> {
     async fn carry_out(&self, step: &Step) -> Result<Value, StepError> {
         match step {
             // Fields that others set stay theirs. These objects are ours, which was looked at before.
-            Step::Apply(object) | Step::Publish(object) => self.objects.apply(object).await.map(drop)?,
+            Step::Apply(object) | Step::Publish(object) | Step::ScheduleDisposal(object) => {
+                self.objects.apply(object).await.map(drop)?
+            }
             Step::Make(object) => self.objects.create(object).await.map(drop)?,
             Step::Grow { claim, to } | Step::Lower { claim, to } => {
                 let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), self.namespace);
@@ -234,11 +237,8 @@ impl StepContext<'_> {
             }
             Step::AdoptSnapshot { backup, uid } => self.adopt_snapshot(backup, uid).await?,
             Step::Snapshot(order) => self.see_to_snapshot(order).await?,
-            Step::Forget(backup) => {
-                let gone = call(format!("remove Backup {backup}"), self.backups().delete(backup, &DeleteParams::default())).await;
-                // Somebody else was quicker.
-                gone.map(drop).or_else(|error| if error.code() == Some(404) { Ok(()) } else { Err(error) })?;
-            }
+            Step::Forget(backup) => self.objects.delete(Kind::Backup, backup).await?,
+            Step::EndDisposal(job) => self.objects.delete(Kind::CronJob, job).await?,
         }
         Ok(Value::Null)
     }

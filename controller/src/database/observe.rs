@@ -1,5 +1,6 @@
 //! Reads the observed state of one database.
 
+mod disposers;
 mod reach;
 mod volumes;
 
@@ -103,6 +104,8 @@ impl<'a> Looker<'a> {
             Some(primary) => reach.backups(primary).await,
             None => None,
         };
+        let primary_pod = pods.iter().find(|pod| pod.metadata.name.as_deref() == primary);
+        let disposers = Box::pin(self.disposers(primary_pod, &reach)).await?;
         let making = records.iter().find(|record| record.is_being_made()).map(|record| record.state().by);
         let maker = match making {
             Some(pod) => reach.backups(&pod).await,
@@ -139,6 +142,7 @@ impl<'a> Looker<'a> {
             identities,
             snapshots,
             planned,
+            disposers,
             password: secret.as_ref().and_then(|secret| text(secret, "application")),
             fresh: [password(), password(), password()],
             untold,

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use regent_core::backup::BackupStatus;
 
-use super::backup::{Backup, snapshots};
+use super::backup::{Backup, disposal, snapshots};
 use super::connection::{Account, Told};
 use super::restore;
 use super::restore::origin::{Found, Place};
@@ -55,6 +55,8 @@ pub struct ObservedState {
     pub snapshots: Vec<snapshots::Wish>,
     /// Snapshots that it has asked for by itself, the oldest first.
     pub planned: Vec<Backup>,
+    /// What enforces its disposal deadline.
+    pub disposers: disposal::Disposers,
     /// The application's password, once the cluster has one.
     pub password: Option<String>,
     /// New passwords, should any be needed: one for each account.

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use regent_core::backup::{RestoreWish, UpgradeStep};
 
 use super::backup::snapshots::Order;
-use super::backup::{Backup, BackupState, catalog, schedule, snapshots};
+use super::backup::{Backup, BackupState, catalog, disposal, schedule, snapshots};
 use super::connection::{self, Account, Told};
 use super::kind::{Binding, Condition, Database, DatabaseStatus};
 use super::observed::{ObservedState, QUOTA};
@@ -135,6 +135,10 @@ pub enum Step {
     Snapshot(Order),
     /// Remove the object of a backup that is no longer in the store.
     Forget(String),
+    /// Creates or updates a CronJob of the disposal deadline.
+    ScheduleDisposal(Object),
+    /// Deletes the CronJob with this name.
+    EndDisposal(String),
 }
 
 /// What follows.
@@ -197,6 +201,8 @@ pub fn plan(database: &Database, seen: &ObservedState, now: &str) -> Plan {
             Err(why)
         }
     };
+    // First, so that no failed step keeps an outdated deadline in force.
+    steps.splice(0..0, disposal::steps(database, seen, at));
     let copies = seen.view.as_ref().map_or(0, |view| copies_of(view).count());
     let counts = |reason: &str| REFUSALS.contains(&reason) || reason == postgres::UPGRADING;
     let refused = settled.as_ref().err().is_some_and(|(reason, _)| counts(reason));
@@ -218,6 +224,7 @@ pub fn plan(database: &Database, seen: &ObservedState, now: &str) -> Plan {
     let says =
         said.or(restores).or(upgrade).or_else(|| size::warning(database, seen)).or_else(|| schedule::warning(database, seen));
     let says = says.or_else(|| crowded(database, seen));
+    let says = [says, disposal::warning(database, seen, at)].into_iter().flatten().reduce(|one, other| format!("{one}; {other}"));
     let known = database.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
     let waits = seen.records.iter().any(Backup::is_being_made) || restore.as_ref().is_some_and(|restore| !restore.over);
     let (is_busy, is_well) = (waits || steps.iter().any(|step| !step.can_wait()), says.is_none());
@@ -240,7 +247,7 @@ pub fn plan(database: &Database, seen: &ObservedState, now: &str) -> Plan {
         storage: size::written(size::wanted(database, seen)),
         volumes: size::largest(seen),
         backup: database.saves().cloned(),
-        recovery: catalog::span(database, seen),
+        recovery: catalog::span(database, seen).and_then(|window| disposal::remaining(database, seen, window, at)),
         switchover,
         restore,
         accounts: passwords::accounts(database, name(database), seen),
@@ -317,7 +324,9 @@ fn shape(database: &Database, seen: &ObservedState, version: &str) -> Shape {
     let had = seen.set.as_ref().map(|set| set.had.clone());
     // Whoever has run with the database's user goes on so, until people change it.
     let own_user = seen.set.as_ref().is_none_or(|set| set.own_user);
-    Shape { version: version.to_owned(), storage, members: scale::pods(database, seen), others, from, older, had, own_user }
+    let keeps_account = disposal::deadline(database).is_some() || !seen.disposers.jobs.is_empty();
+    let members = scale::pods(database, seen);
+    Shape { version: version.to_owned(), storage, members, others, from, older, had, own_user, keeps_account }
 }
 
 /// The pod that takes writes.

@@ -61,6 +61,8 @@ pub struct Shape {
     pub had: Option<Had>,
     /// Agents have a user of their own.
     pub own_user: bool,
+    /// The ServiceAccount outlives the Database, because the disposal CronJob may need its cloud identity.
+    pub keeps_account: bool,
 }
 
 /// All objects of one database.
@@ -86,8 +88,9 @@ fn objects(database: &Database, shape: &Shape) -> Vec<Object> {
         body["metadata"] = metadata(database, name);
         Object { kind, name: name.to_owned(), body }
     };
+    let account = object(Kind::ServiceAccount, json!({ "automountServiceAccountToken": false }));
     let mut objects = vec![
-        object(Kind::ServiceAccount, json!({ "automountServiceAccountToken": false })),
+        if shape.keeps_account { account.orphan() } else { account },
         object(Kind::NetworkPolicy, json!({ "spec": reach(name, &database.spec) })),
         object(Kind::StatefulSet, json!({ "spec": set(name, database, shape) })),
     ];

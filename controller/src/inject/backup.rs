@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PodSpec;
+use regent_journal::disposal::{check_deadline, parse_deadline};
 use serde_json::{Value, json};
 
 use super::refusal::Refusal;
@@ -54,13 +55,15 @@ const INTERVAL: &str = "regent.dev/backup-interval";
 const AT: &str = "regent.dev/backup-at";
 const DRILL_AT: &str = "regent.dev/backup-drill-at";
 const KEEP: &str = "regent.dev/backup-keep";
+const DISPOSE_AFTER: &str = "regent.dev/backup-dispose-after";
 const MEMORY: &str = "regent.dev/backup-memory";
 const FROM: &str = "regent.dev/from";
 const FROM_SECRET: &str = "regent.dev/from-secret";
 const FROM_KEY: &str = "regent.dev/from-key-secret";
 
 /// All of them.
-pub(crate) const NAMES: [&str; 11] = [STORE, SECRET, KEY, INTERVAL, AT, DRILL_AT, KEEP, MEMORY, FROM, FROM_SECRET, FROM_KEY];
+pub(crate) const NAMES: [&str; 12] =
+    [STORE, SECRET, KEY, INTERVAL, AT, DRILL_AT, KEEP, DISPOSE_AFTER, MEMORY, FROM, FROM_SECRET, FROM_KEY];
 
 /// Before the identity of a snapshot, in [`FROM`]. Behind a `+` may stand the folder of a cluster, whose log is added.
 pub(crate) const SNAPSHOT: &str = "snapshot:";
@@ -83,8 +86,9 @@ pub(crate) fn read(all: &BTreeMap<String, String>) -> Result<Backups, Refusal> {
     let kept = match all.get(STORE) {
         Some(url) => Some(kept(all, url)?),
         None => {
-            if let Some(name) =
-                [SECRET, KEY, INTERVAL, AT, DRILL_AT, KEEP, MEMORY].into_iter().find(|name| all.contains_key(*name))
+            if let Some(name) = [SECRET, KEY, INTERVAL, AT, DRILL_AT, KEEP, DISPOSE_AFTER, MEMORY]
+                .into_iter()
+                .find(|name| all.contains_key(*name))
             {
                 return Err(bad(name, &all[name], format!("backups need the annotation {STORE}: {KINDS}")));
             }
@@ -137,6 +141,10 @@ fn kept(all: &BTreeMap<String, String>, url: &str) -> Result<BackupPolicy, Refus
     }
     if let Some(text) = all.get(KEEP) {
         plan["keep"] = keep(text)?;
+    }
+    if let Some(text) = all.get(DISPOSE_AFTER) {
+        let days = deadline(text, all.get(KEEP).map(String::as_str)).map_err(|why| bad(DISPOSE_AFTER, text, why))?;
+        plan["dispose_after_days"] = json!(days);
     }
     let memory = all.get(MEMORY).map(|text| {
         let number = text.strip_suffix("Mi").or_else(|| text.strip_suffix("Gi")).and_then(|number| number.parse::<u32>().ok());
@@ -230,6 +238,13 @@ fn keep(text: &str) -> Result<Value, Refusal> {
     Ok(keep)
 }
 
+/// The days of a disposal deadline, if the retention fits within it.
+pub(crate) fn deadline(text: &str, retention: Option<&str>) -> Result<u32, String> {
+    let (days, given) = (parse_deadline(text)?, keep(retention.unwrap_or_default()).map_err(|refusal| refusal.to_string())?);
+    let defaults = [("days", 7), ("weeks", 4), ("months", 12)];
+    check_deadline(days, defaults.map(|(unit, default)| given[unit].as_u64().unwrap_or(default))).map(|()| days)
+}
+
 /// Name of a Secret.
 pub(crate) fn secret(all: &BTreeMap<String, String>, name: &'static str) -> Result<Option<String>, Refusal> {
     let Some(text) = all.get(name) else { return Ok(None) };
@@ -312,6 +327,8 @@ mod tests {
             &[(STORE, "s3://b"), (AT, "2 o'clock")],
             &[(STORE, "s3://b"), (KEEP, "a week")],
             &[(STORE, "s3://b"), (KEEP, "0d")],
+            &[(STORE, "s3://b"), (DISPOSE_AFTER, "90d")],
+            &[(STORE, "s3://b"), (DISPOSE_AFTER, "2y")],
             &[(STORE, "s3://b"), (MEMORY, "much")],
             &[(FROM, "snapshot:")],
             &[(FROM, "snapshot:../a")],

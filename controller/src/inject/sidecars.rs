@@ -46,10 +46,10 @@ pub(super) const SAME: [&str; 5] = ["image", "imagePullPolicy", "securityContext
 
 /// Where a container finds what opens a store.
 #[derive(Default)]
-struct Opened {
-    mounts: Vec<Value>,
-    volumes: Vec<Value>,
-    options: Option<String>,
+pub(super) struct Opened {
+    pub(super) mounts: Vec<Value>,
+    pub(super) volumes: Vec<Value>,
+    pub(super) options: Option<String>,
     key: Option<String>,
 }
 
@@ -241,7 +241,7 @@ fn sized(facts: &Facts, kept: &BackupPolicy) -> Value {
 }
 
 /// The kubelet replaces `$(NAME)`; `$$` stands for one `$`.
-fn literal(value: &str) -> String {
+pub(super) fn literal(value: &str) -> String {
     value.replace("$(", "$$(")
 }
 
@@ -249,7 +249,7 @@ fn literal(value: &str) -> String {
 
 impl Opened {
     /// `what` names the mounts of one container.
-    fn of(place: &BackupRepository, what: &str) -> Self {
+    pub(super) fn of(place: &BackupRepository, what: &str) -> Self {
         let mut opened = Self::default();
         opened.options = opened.secret(place.secret.as_ref(), &format!("{what}-secret"));
         opened.key = opened.secret(place.key.as_ref(), &format!("{what}-key")).map(|folder| format!("{folder}/{KEY_FILE}"));

@@ -18,7 +18,7 @@ pub(super) const RENEW: &str = "regent-renew";
 /// Volumes that hold no data, so that a copy of the pod may have them.
 const PLAIN: [&str; 6] = ["emptyDir", "secret", "configMap", "projected", "downwardAPI", "csi"];
 /// What the pod takes over, beside its containers.
-const PLACE: [&str; 6] =
+pub(super) const PLACE: [&str; 6] =
     ["serviceAccountName", "securityContext", "imagePullSecrets", "nodeSelector", "tolerations", "runtimeClassName"];
 
 /// The template of a pod that tries out the copy which snapshot `id` has given of a volume of `live`'s cluster. `claim` is the

@@ -1,0 +1,198 @@
+//! The disposal deadline of a `Database`: a CronJob without an owner, for each repository that it has used.
+//!
+//! The members' pods do not get the deadline. They may wait days for a maintenance window, and would apply an outdated one.
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::batch::v1::CronJob;
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
+
+use super::Backup;
+use crate::cluster::objects::{Kind, Object};
+use crate::database::connection::print;
+use crate::database::kind::{Database, Recovery};
+use crate::database::observed::ObservedState;
+use crate::database::plan::{Step, name};
+use crate::database::template::{MADE_OF, MAKER};
+use crate::{inject, names};
+
+/// Label of the CronJob and its pods: the database's name.
+pub(crate) const LABEL: &str = "regent.dev/disposes";
+/// Annotations of the CronJob: the Database that sets its deadline, and the cluster whose backups it deletes.
+const DATABASE_UID: &str = "regent.dev/database-uid";
+const CLUSTER_ID: &str = "regent.dev/cluster-id";
+const FAILING: SignedDuration = SignedDuration::from_hours(3);
+
+/// What is observed for the deadline.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Disposers {
+    /// Also those of earlier databases with this name.
+    pub(crate) jobs: Vec<CronJob>,
+    /// As the primary reports it.
+    pub(crate) cluster_id: Option<String>,
+    /// The repository and the pod spec that follow from the primary's pod.
+    pub(crate) wanted: Option<(String, Value)>,
+}
+
+impl Disposers {
+    /// A new Database takes over only if it continues the same cluster, on retained volumes.
+    fn own<'a>(&'a self, database: &'a Database) -> impl Iterator<Item = &'a CronJob> {
+        let marks = [(DATABASE_UID, database.metadata.uid.as_ref()), (CLUSTER_ID, self.cluster_id.as_ref())];
+        self.jobs.iter().filter(move |job| marks.iter().any(|(key, own)| own.is_some() && job.annotations().get(*key) == *own))
+    }
+}
+
+/// In days, or why it is invalid.
+pub(crate) fn deadline(database: &Database) -> Option<Result<u32, String>> {
+    let backup = database.spec.backup.as_ref()?;
+    Some(inject::deadline(backup.dispose_after.as_ref()?, backup.keep.as_deref()))
+}
+
+pub(crate) fn steps(database: &Database, seen: &ObservedState, now: Timestamp) -> Vec<Step> {
+    let found = &seen.disposers;
+    let Some(Ok(days)) = deadline(database) else {
+        return found.own(database).map(|job| Step::EndDisposal(job.name_any())).collect();
+    };
+    let current = found.wanted.as_ref().zip(found.cluster_id.as_ref()).map(|((url, pod), id)| {
+        // A CronJob's name has at most 52 characters.
+        let job = format!("{:.35}-dispose-{:.8}", name(database), print(&format!("{id} {url}")));
+        cron_job(database, job, id, pod.clone(), days)
+    });
+    // Those of a stopped database or a former repository keep their pod, and follow only the deadline.
+    let others = found.own(database).filter(|job| current.as_ref().is_none_or(|current| current.name != job.name_any()));
+    let mut changed: Vec<Object> = others.filter_map(|job| with_deadline(database, job, days)).collect();
+    changed.extend(current.filter(|current| {
+        let made_of = current.body["metadata"]["annotations"][MADE_OF].as_str();
+        found.jobs.iter().all(|job| job.annotations().get(MADE_OF).map(String::as_str) != made_of)
+    }));
+    let cutoff = stopped_cutoff(database, seen, now);
+    let gone = seen.records.iter().filter(|record| taken(record).zip(cutoff).is_some_and(|(at, cutoff)| at < cutoff));
+    changed.into_iter().map(Step::ScheduleDisposal).chain(gone.map(|record| Step::Forget(record.name_any()))).collect()
+}
+
+/// A stopped database has no archiver that reports what is left.
+fn stopped_cutoff(database: &Database, seen: &ObservedState, now: Timestamp) -> Option<Timestamp> {
+    seen.disposers.own(database).next().filter(|_| !database.spec.running && seen.backups.is_none())?;
+    now.checked_sub(SignedDuration::from_hours(24 * i64::from(deadline(database)?.ok()?))).ok()
+}
+
+fn taken(record: &Backup) -> Option<Timestamp> {
+    record.state().at.parse().ok()
+}
+
+/// The part of the last reported recovery window that the deadline leaves.
+pub(crate) fn remaining(database: &Database, seen: &ObservedState, window: Recovery, now: Timestamp) -> Option<Recovery> {
+    let is_passed = |cutoff: &Timestamp| window.earliest.parse::<Timestamp>().is_ok_and(|earliest| earliest < *cutoff);
+    let Some(cutoff) = stopped_cutoff(database, seen, now).filter(is_passed) else { return Some(window) };
+    let earliest = seen.records.iter().filter_map(taken).filter(|at| *at >= cutoff).min()?;
+    Some(Recovery { earliest: earliest.to_string(), ..window })
+}
+
+/// Why the deadline is not enforced.
+pub(crate) fn warning(database: &Database, seen: &ObservedState, now: Timestamp) -> Option<String> {
+    let is_failing = |job: &&CronJob| {
+        let succeeded = job.status.as_ref().and_then(|status| status.last_successful_time.as_ref());
+        succeeded.or(job.metadata.creation_timestamp.as_ref()).is_some_and(|since| now.duration_since(since.0) > FAILING)
+    };
+    let why = match (deadline(database)?, seen.disposers.own(database).next()) {
+        (Err(why), _) => why,
+        (Ok(_), None) => "it starts when a primary runs with a backup repository".to_owned(),
+        (Ok(_), Some(_)) => {
+            let job = seen.disposers.own(database).find(is_failing)?.name_any();
+            format!("CronJob {job} has not succeeded for {FAILING:#}: see kubectl logs -l {LABEL}={}", name(database))
+        }
+    };
+    Some(format!("backup.disposeAfter is not enforced: {why}"))
+}
+
+fn arguments(days: u32) -> Value {
+    json!([format!("--older-than={days}d")])
+}
+
+fn with_deadline(database: &Database, job: &CronJob, days: u32) -> Option<Object> {
+    let pod = json!(job)["spec"]["jobTemplate"]["spec"]["template"]["spec"].take();
+    let is_current =
+        pod["containers"][0]["args"] == arguments(days) && job.annotations().get(DATABASE_UID) == database.metadata.uid.as_ref();
+    let cluster_id = job.annotations().get(CLUSTER_ID).filter(|_| !is_current)?;
+    Some(cron_job(database, job.name_any(), cluster_id, pod, days))
+}
+
+fn cron_job(database: &Database, job: String, cluster_id: &str, mut pod: Value, days: u32) -> Object {
+    pod["containers"][0]["args"] = arguments(days);
+    // Some clouds grant an identity by the pod's labels or annotations. A mesh's proxy would keep the Job from ending.
+    let mut metadata = database.spec.pod.as_ref().map(|own| own["metadata"].clone()).unwrap_or_default();
+    let labels = json!({ LABEL: name(database), "sidecar.istio.io/inject": "false" });
+    json_patch::merge(&mut metadata, &json!({ "labels": labels, "annotations": { "linkerd.io/inject": "disabled" } }));
+    let minute = job.bytes().map(u32::from).sum::<u32>() % 60;
+    let mut body = json!({
+        "apiVersion": Kind::CronJob.api_version(), "kind": Kind::CronJob.as_str(),
+        "metadata": {
+            "name": job, "namespace": database.metadata.namespace,
+            "labels": { names::MANAGED_BY: MAKER, LABEL: name(database) },
+            "annotations": { DATABASE_UID: database.metadata.uid, CLUSTER_ID: cluster_id },
+        },
+        "spec": {
+            "schedule": format!("{minute} * * * *"), "concurrencyPolicy": "Forbid", "successfulJobsHistoryLimit": 1,
+            // A Job has the deadline of its creation, so it must not wait or retry for long.
+            "jobTemplate": {
+                "spec": { "backoffLimit": 0, "activeDeadlineSeconds": 3000, "template": { "metadata": metadata, "spec": pod } },
+            },
+        },
+    });
+    body["metadata"]["annotations"][MADE_OF] = json!(print(&body.to_string()));
+    Object { kind: Kind::CronJob, name: job, body }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::database::backup::{BackupSpec, BackupState};
+
+    const NOW: Timestamp = Timestamp::constant(100 * 86_400, 0);
+
+    fn database(uid: &str, deadline: Option<&str>) -> Database {
+        let spec = json!({ "engine": "mysql", "backup": { "store": "s3://b", "keep": "3m", "disposeAfter": deadline } });
+        serde_json::from_value(json!({ "metadata": { "name": "shop", "uid": uid }, "spec": spec })).unwrap()
+    }
+
+    /// The Database `first` has a CronJob of 90 days for the cluster `a`. Now `running` answers.
+    fn scheduled(running: Option<&str>) -> ObservedState {
+        let seen = |jobs, id: Option<&str>| {
+            let wanted = id.map(|_| ("s3://b/prod".to_owned(), json!({ "containers": [{ "name": "dispose" }] })));
+            ObservedState { disposers: Disposers { jobs, cluster_id: id.map(str::to_owned), wanted }, ..ObservedState::default() }
+        };
+        let first = steps(&database("first", Some("90d")), &seen(Vec::new(), Some("a")), NOW);
+        let [Step::ScheduleDisposal(job)] = &first[..] else { panic!("{first:?}") };
+        seen(vec![serde_json::from_value(job.body.clone()).unwrap()], running)
+    }
+
+    #[test]
+    fn the_cron_job_follows_the_deadline_also_while_the_database_is_stopped() {
+        for seen in [Some("a"), None].map(scheduled) {
+            let with = |deadline| steps(&database("first", deadline), &seen, NOW);
+            assert_eq!(with(Some("90d")), []);
+            assert!(matches!(&with(Some("99d"))[..], [Step::ScheduleDisposal(job)] if job.body.to_string().contains("=99d")));
+            assert!([None, Some("30d")].map(with).iter().all(|steps| matches!(steps[..], [Step::EndDisposal(_)])));
+        }
+    }
+
+    #[test]
+    fn a_new_database_of_the_name_decides_only_for_its_own_cluster() {
+        let ended = [Some("a"), Some("b"), None].map(|id| steps(&database("second", None), &scheduled(id), NOW).len());
+        assert_eq!(ended, [1, 0, 0]);
+    }
+
+    #[test]
+    fn a_stopped_database_does_not_list_what_is_past_the_deadline() {
+        let (mut stopped, days) = (database("first", Some("90d")), ["1970-01-02T00:00:00Z", "1970-02-01T00:00:00Z"]);
+        stopped.spec.running = false;
+        let records = days.map(|at| Backup {
+            status: Some(BackupState { at: at.to_owned(), ..BackupState::default() }),
+            ..Backup::new(at, BackupSpec::default())
+        });
+        let seen = ObservedState { records: records.to_vec(), ..scheduled(None) };
+        assert_eq!(steps(&stopped, &seen, NOW), [Step::Forget(days[0].to_owned())]);
+        let window = Recovery { earliest: days[0].to_owned(), ..Recovery::default() };
+        assert_eq!(remaining(&stopped, &seen, window, NOW).unwrap().earliest, days[1]);
+    }
+}

@@ -1,0 +1,44 @@
+//! The pod that runs `regent dispose`. It reaches the repository as a member's archiver does, without the data or the key.
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
+
+use super::agent::INSTALL;
+use super::backup;
+use super::sidecars::{ARCHIVE, Opened, literal};
+use super::trial::PLACE;
+
+/// The repository's URL and the pod spec, which still lacks the deadline. `None` if `member` takes no backups.
+pub(crate) fn disposer(member: &Pod, cluster: &str, cluster_id: &str) -> Option<(String, Value)> {
+    let spec = json!(member.spec);
+    let named = |list: &str, name: &str| spec[list].as_array()?.iter().find(|one| one["name"] == name).cloned();
+    let (archiver, install) = (named("initContainers", ARCHIVE)?, named("initContainers", INSTALL)?);
+    let repository = backup::BackupRepository { key: None, ..backup::read(member.annotations()).ok()?.kept?.place };
+    let Opened { mounts, mut volumes, options, .. } = Opened::of(&repository, "backup");
+    volumes.extend(named("volumes", backup::VOLUME).filter(|_| repository.is_directory()));
+    let url = format!("{}/{}", repository.url.trim_end_matches('/'), member.namespace()?);
+    let mut command = vec!["/regent", "dispose", "--store", &url, "--cluster", cluster, "--cluster-id", cluster_id];
+    command.extend(options.iter().flat_map(|options| ["--store-options", options]));
+    let command: Vec<String> = command.into_iter().map(literal).collect();
+    let mut pod = json!({
+        "restartPolicy": "Never",
+        "automountServiceAccountToken": false,
+        "enableServiceLinks": false,
+        "containers": [{
+            "name": "dispose",
+            "image": install["image"],
+            "imagePullPolicy": install["imagePullPolicy"],
+            "command": command,
+            "securityContext": archiver["securityContext"],
+            "resources": archiver["resources"],
+            "volumeMounts": mounts,
+            "terminationMessagePolicy": "FallbackToLogsOnError",
+        }],
+        "volumes": volumes,
+    });
+    for field in PLACE.iter().filter(|field| !spec[**field].is_null()) {
+        pod[*field] = spec[*field].clone();
+    }
+    Some((url, pod))
+}
