@@ -29,6 +29,7 @@ use crate::probe::Probe;
 use crate::protocol::{Done, Event, Exited};
 use crate::switch::Switch;
 use crate::tree::Reach;
+use crate::usage::Meter;
 use crate::wake::Wake;
 use crate::worker::Worker;
 
@@ -79,6 +80,7 @@ struct Daemon {
     worker: Worker,
     probe: Probe,
     probe_ticket: Option<Ticket>,
+    meter: Meter,
     log: Log,
     server: Option<Server>,
     job: Option<Job>,
@@ -131,6 +133,7 @@ impl Daemon {
         let switch = Switch::start(setup.reach, wake.clone(), &mut setup.refused)?;
         let worker = Worker::start(setup.options.clone(), setup.account.clone(), wake.clone())?;
         let probe = Probe::start(setup.options.clone(), setup.account.clone(), wake.clone())?;
+        let meter = Meter::start(wake.clone())?;
         // Pages that are in memory now stay there: the kill must not wait for the disk that hangs.
         let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
         if let Err(error) = rustix::mm::mlockall(flags) {
@@ -155,6 +158,7 @@ impl Daemon {
             worker,
             probe,
             probe_ticket: None,
+            meter,
             log,
             server: None,
             job: None,
@@ -345,6 +349,9 @@ impl Daemon {
         if let Some(result) = self.probe.result()
             && let Some(ticket) = self.probe_ticket.take()
         {
+            self.reply(ticket, result);
+        }
+        if let Some((ticket, result)) = self.meter.result() {
             self.reply(ticket, result);
         }
         if let Some(result) = self.worker.result() {

@@ -7,7 +7,7 @@
 //!   regent supervise            takes the lock, kills what a dead predecessor left, makes a PID namespace
 //!     └─ regent supervise-inner PID 1 of it: owns the tree, talks to the agent (the outer one where no namespace can be had)
 //!          ├─ thread "switch"   sleeps until the deadline, then kills; shares nothing with the rest that could block
-//!          ├─ threads "files", "probe", "log"   everything that a hung disk or a full pipe could block
+//!          ├─ threads "files", "probe", "log", "usage"   everything that a hung disk or a full pipe could block
 //!          └─ regent launch     changes root, user and session, then becomes the server or a tool
 //! ```
 //!
@@ -48,6 +48,7 @@ pub mod timelines;
 mod tools;
 pub mod torn_relay;
 mod tree;
+mod usage;
 mod wake;
 pub mod wal;
 mod worker;
@@ -61,6 +62,7 @@ pub use data_dir::used_bytes;
 pub use error::Error;
 pub use older::OLDER;
 pub use options::{Namespace, Options};
+pub use tail::Tail;
 pub use tools::{COPY_BY_SQL, INIT_SCRIPTS};
 
 /// Runs the supervisor until it is told to exit. Called once, by the main thread, before any other thread exists: a

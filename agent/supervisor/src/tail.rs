@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 /// The last bytes of an output.
 #[derive(Debug)]
-pub(crate) struct Tail {
+pub struct Tail {
     bytes: VecDeque<u8>,
     max: usize,
 }
@@ -12,15 +12,28 @@ pub(crate) struct Tail {
 // === impl Tail ===
 
 impl Tail {
-    pub(crate) fn new(max: usize) -> Self {
+    /// Keeps at most `max` bytes.
+    #[must_use]
+    pub fn new(max: usize) -> Self {
         Self { bytes: VecDeque::with_capacity(max), max }
     }
 
-    pub(crate) fn push(&mut self, chunk: &[u8]) {
+    /// Appends `chunk`, and drops the oldest bytes.
+    pub fn push(&mut self, chunk: &[u8]) {
         let chunk = &chunk[chunk.len().saturating_sub(self.max)..];
         let too_many = (self.bytes.len() + chunk.len()).saturating_sub(self.max);
         self.bytes.drain(..too_many);
         self.bytes.extend(chunk);
+    }
+
+    /// The text without its first line, if that may have lost its beginning and is not the only one.
+    #[must_use]
+    pub fn whole_lines(&self) -> String {
+        let text = self.text();
+        match text.split_once('\n') {
+            Some((_, rest)) if self.bytes.len() == self.max && !rest.is_empty() => rest.to_owned(),
+            _ => text,
+        }
     }
 
     pub(crate) fn text(&self) -> String {
@@ -41,5 +54,7 @@ mod tests {
         assert_eq!(tail.text(), "bcde");
         tail.push(b"0123456789");
         assert_eq!(tail.text(), "6789");
+        tail.push(b"\na\n");
+        assert_eq!(tail.whole_lines(), "a\n");
     }
 }

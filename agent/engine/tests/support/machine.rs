@@ -186,6 +186,7 @@ impl Host for TestHost {
                     Ok(Done::Ok)
                 }
                 Ask::ProbeDisk => Ok(Done::Probed { us: 100, free_bytes: 1 << 30, size_bytes: 0 }),
+                Ask::Log | Ask::Usage => unreachable!("no engine asks for diagnostics"),
                 Ask::Crowd => Ok(Done::Crowd { is_there: false, idle_mark: None }),
                 Ask::Claim { .. } => Ok(Done::Ok),
                 Ask::MendWal => self.mend_wal(),
@@ -216,6 +217,7 @@ impl Host for TestHost {
                     disowns: true,
                     expects_spaces: true,
                     sees_crowds: true,
+                    has_diagnostics: false,
                 })),
                 Ask::Arm { .. } | Ask::Disarm { .. } | Ask::Exit => Ok(Done::Ok),
             }

@@ -358,6 +358,7 @@ mod tests {
             disowns: true,
             expects_spaces: true,
             sees_crowds: true,
+            has_diagnostics: true,
         })
     }
 

@@ -9,7 +9,7 @@ use super::jobs::Job;
 use super::{Daemon, WAITERS_MAX};
 use crate::clock::Clocks;
 use crate::error::Error;
-use crate::link::Ticket;
+use crate::link::{Link, Ticket};
 use crate::probe::Touch;
 use crate::protocol::{Ask, Done, Event, Hello, PROTOCOL_VERSION, Request, Start, StopMode};
 use crate::switch::Arm;
@@ -87,6 +87,12 @@ impl Daemon {
                     idle_mark: crate::cpu_saturation::idle_mark(server.pid),
                 })
             }),
+            // A backlog of large replies would end the connection that renews the lease.
+            Ask::Log if self.link.as_ref().is_some_and(Link::has_output) => {
+                Err(Error::Refused("the supervisor is busy".to_owned()))
+            }
+            Ask::Log => Ok(Some(Done::Said { words: self.log.recent() })),
+            Ask::Usage => self.meter.ask(ticket).map(|()| None),
             Ask::Exit => self.exit(ticket),
         }
     }
@@ -123,6 +129,7 @@ impl Daemon {
             disowns: true,
             expects_spaces: true,
             sees_crowds: true,
+            has_diagnostics: true,
         }))
     }
 

@@ -83,6 +83,10 @@ pub enum Ask {
     Listen,
     /// Asks whether far more of the server's threads could run than there are processors: [`super::Done::Crowd`]. Refused while none runs.
     Crowd,
+    /// Asks for the last 64 KiB that the server and the supervisor logged, also in earlier runs: [`super::Done::Said`].
+    Log,
+    /// Asks for the CPU and memory use: [`super::Done::Usage`].
+    Usage,
     /// Stops the supervisor itself: refused while the server runs.
     Exit,
 }

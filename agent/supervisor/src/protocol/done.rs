@@ -86,9 +86,9 @@ pub enum Done {
         /// Pages that had been missing.
         parts: usize,
     },
-    /// To `Listen`.
+    /// To `Listen` and `Log`.
     Said {
-        /// The last 2 KiB of its standard error.
+        /// The end of its standard error.
         words: String,
     },
     /// To `Crowd`.
@@ -99,6 +99,8 @@ pub enum Done {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         idle_mark: Option<u64>,
     },
+    /// To `Usage`.
+    Usage(Usage),
     /// To `Run(TakeIn)`: there is nothing to take in.
     Absent,
     /// To all others.
@@ -132,6 +134,28 @@ pub struct Hello {
     /// Whether the mark of another cluster ([`super::Ask::Claim`]) does not stay in data that were copied or rewound; an older one leaves it.
     #[serde(default)]
     pub disowns: bool,
+    /// Whether it knows [`super::Ask::Log`] and [`super::Ask::Usage`].
+    #[serde(default)]
+    pub has_diagnostics: bool,
+}
+
+/// The resources of the server and of the jobs beside it.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Usage {
+    /// When it was measured, on `CLOCK_BOOTTIME`.
+    pub at_ms: u64,
+    /// CPU time since the supervisor started, including its own.
+    pub cpu_ms: u64,
+    /// The cgroup's quota, in cores.
+    pub cpu_limit: Option<f64>,
+    /// The processors that the server may run on.
+    pub host_cpus: u32,
+    /// Resident memory. Shared memory counts once.
+    pub memory_bytes: u64,
+    /// The cgroup's limit.
+    pub memory_limit_bytes: Option<u64>,
+    /// The machine's memory.
+    pub host_memory_bytes: u64,
 }
 
 /// The end of a server process.

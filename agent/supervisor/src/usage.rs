@@ -1,0 +1,137 @@
+//! Measures the CPU time and memory of the server's process tree, on request.
+//!
+//! It reads several files per process, so it has its own thread: lease renewals pass through the main loop.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+
+use rustix::process::Pid;
+
+use crate::clock::Clocks;
+use crate::error::Error;
+use crate::link::Ticket;
+use crate::proc_fs;
+use crate::protocol::{Done, Usage};
+use crate::wake::Wake;
+
+/// `/proc` counts in `USER_HZ`, which is 100 regardless of the kernel's tick.
+const MS_PER_TICK: u64 = 10;
+
+#[derive(Debug)]
+pub(crate) struct Meter {
+    requests: SyncSender<Ticket>,
+    results: Receiver<(Ticket, Result<Done, Error>)>,
+}
+
+impl Meter {
+    pub(crate) fn start(main: Wake) -> Result<Self, Error> {
+        let (requests, waiting) = sync_channel(1);
+        let (send, results) = sync_channel(1);
+        crate::thread::start("usage", move || {
+            for ticket in waiting {
+                let result = measure().map(Done::Usage).ok_or_else(|| Error::Refused("cannot read /proc".to_owned()));
+                let _ = send.send((ticket, result));
+                main.wake();
+            }
+        })?;
+        Ok(Self { requests, results })
+    }
+
+    pub(crate) fn ask(&self, ticket: Ticket) -> Result<(), Error> {
+        self.requests.try_send(ticket).map_err(|_| Error::Refused("an earlier measurement is still running".to_owned()))
+    }
+
+    pub(crate) fn result(&self) -> Option<(Ticket, Result<Done, Error>)> {
+        self.results.try_recv().ok()
+    }
+}
+
+fn measure() -> Option<Usage> {
+    // Not `getpid`: `/proc` may belong to an outer PID namespace.
+    let own = Pid::from_raw(fs::read_link("/proc/self").ok()?.to_str()?.parse().ok()?)?;
+    let (mut ticks, mut private, mut shared) = (cpu_ticks(own), 0, 0);
+    for process in proc_fs::descendants(own) {
+        ticks += cpu_ticks(process.pid);
+        // PostgreSQL's processes map the same buffers. PSS would be exact, but walks their page tables under a lock.
+        let status = read(proc_fs::path(process.pid, "status"));
+        private += bytes(&status, &["RssAnon"]);
+        shared = bytes(&status, &["RssShmem", "RssFile", "HugetlbPages"]).max(shared);
+    }
+    let host_memory_bytes = bytes(&read("/proc/meminfo"), &["MemTotal"]);
+    let (cpu_limit, memory_limit) = limits(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
+    Some(Usage {
+        at_ms: Clocks::now().boot_ns / 1_000_000,
+        cpu_ms: ticks * MS_PER_TICK,
+        cpu_limit,
+        host_cpus: rustix::thread::sched_getaffinity(None).ok()?.count(),
+        memory_bytes: private + shared,
+        // cgroup v1 writes "no limit" as a huge number.
+        memory_limit_bytes: memory_limit.filter(|limit| *limit < host_memory_bytes),
+        host_memory_bytes,
+    })
+}
+
+/// `utime`, `stime`, `cutime` and `cstime`, so that sessions still count after they have ended.
+fn cpu_ticks(pid: Pid) -> u64 {
+    let stat = read(proc_fs::path(pid, "stat"));
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace();
+    fields.skip(11).take(4).filter_map(|field| field.parse::<u64>().ok()).sum()
+}
+
+/// The sum of lines like `RssAnon:  12 kB`.
+fn bytes(text: &str, names: &[&str]) -> u64 {
+    let lines = text.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| names.contains(name));
+    lines.filter_map(|(_, value)| value.trim_end_matches("kB").trim().parse::<u64>().ok()).sum::<u64>() * 1024
+}
+
+/// The lowest limits, in cores and bytes, of these cgroups (v1 or v2) and their ancestors.
+fn limits(mount: &Path, membership: &str) -> (Option<f64>, Option<u64>) {
+    let groups: Vec<PathBuf> = membership
+        .lines()
+        .filter_map(|line| line.split_once(':')?.1.split_once(":/"))
+        .flat_map(|(controllers, path)| Path::new(path).ancestors().map(move |each| mount.join(controllers).join(each)))
+        .collect();
+    let numbers = |group: &Path, files: &[&str]| -> Option<Vec<u64>> {
+        let text: String = files.iter().map(|file| read(group.join(file))).collect();
+        text.split_ascii_whitespace().map(|word| word.parse().ok()).collect()
+    };
+    let cpu =
+        groups.iter().filter_map(|group| match numbers(group, &["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"])?[..] {
+            [quota, period] => Some(quota as f64 / period as f64),
+            _ => None,
+        });
+    let memory = groups.iter().filter_map(|group| numbers(group, &["memory.max", "memory.limit_in_bytes"])?.pop());
+    (cpu.reduce(f64::min), memory.min())
+}
+
+/// Empty if the process has ended or the controller is absent.
+fn read(path: impl AsRef<Path>) -> String {
+    fs::read_to_string(path).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_limit_on_the_path_counts_in_both_cgroup_versions() {
+        let mount = tempfile::tempdir().unwrap();
+        for (file, text) in [
+            ("pod/cpu.max", "50000 100000\n"),
+            ("pod/memory.max", "2048\n"),
+            ("pod/db/cpu.max", "max 100000\n"),
+            ("pod/db/memory.max", "1024\n"),
+            ("cpu,cpuacct/cpu.cfs_quota_us", "150000\n"),
+            ("cpu,cpuacct/cpu.cfs_period_us", "100000\n"),
+            ("memory/memory.limit_in_bytes", "4096\n"),
+        ] {
+            let path = mount.path().join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+        assert_eq!(limits(mount.path(), "0::/pod/db\n"), (Some(0.5), Some(1024)));
+        assert_eq!(limits(mount.path(), "4:memory:/docker/a\n2:cpu,cpuacct:/docker/a\n"), (Some(1.5), Some(4096)));
+        assert_eq!(limits(mount.path(), "0::/\n"), (None, None));
+    }
+}
