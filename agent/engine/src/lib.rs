@@ -26,6 +26,7 @@ pub mod partial_restore;
 mod password_recovery;
 mod passwords;
 pub mod postgres;
+pub mod profiler;
 pub mod replication_tls;
 mod secret;
 mod tcp_table;

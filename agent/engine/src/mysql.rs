@@ -54,11 +54,13 @@ use crate::config::{Config, Secret, foreign_files};
 use crate::error::{EngineError, Fault};
 use crate::examine::Heritage;
 use crate::host::Host;
+use crate::mysql_family::profiler::MysqlProfiler;
 use crate::mysql_family::session::{Call, Lease, PersistentConnection, Target};
 use crate::mysql_family::{
     blockers, clients, commit_throttle, connection_reserve, events, external_files, lock, log_retention, tls,
 };
 use crate::password_recovery::Renewal;
+use crate::profiler::Profiler;
 use crate::replication_tls::{ReplicationTls, Shown};
 use crate::traits::*;
 use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
@@ -281,6 +283,10 @@ impl Health for Mysql {
     async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
         let call = Call::new("count", deadline);
         crate::mysql_family::counters::counts(&self.admin_port, "performance_schema.processlist", sizes, &call).await
+    }
+
+    fn profiler(&self) -> Box<dyn Profiler> {
+        Box::new(MysqlProfiler::new(EngineKind::Mysql, self.admin_port.clone()))
     }
 
     fn contents(&self) -> Option<Box<dyn crate::Contents>> {

@@ -15,6 +15,7 @@ pub(crate) mod lock;
 pub(crate) mod log_retention;
 pub(crate) mod partial_restore;
 pub(crate) mod privileges;
+pub(crate) mod profiler;
 pub(crate) mod relay;
 pub(crate) mod session;
 pub(crate) mod setup;

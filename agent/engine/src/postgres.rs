@@ -43,6 +43,7 @@ mod owned;
 pub(crate) mod partial_restore;
 mod passwords;
 mod pending;
+mod profiler;
 mod programs;
 mod promotion;
 mod receiver;
@@ -86,6 +87,7 @@ use crate::error::{EngineError, Fault};
 use crate::examine::Heritage;
 use crate::host::Host;
 use crate::password_recovery::Renewal;
+use crate::profiler::Profiler;
 use crate::replication_tls::{Certificate, ReplicationTls, Shown};
 use crate::traits::*;
 use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
@@ -331,6 +333,10 @@ impl Health for Postgres {
 
     async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
         self.counts_now(sizes, Call::new("count", deadline)).await
+    }
+
+    fn profiler(&self) -> Box<dyn Profiler> {
+        Box::new(profiler::PostgresProfiler::new(self.status.target().clone()))
     }
 
     fn contents(&self) -> Option<Box<dyn crate::Contents>> {

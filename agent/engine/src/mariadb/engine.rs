@@ -15,9 +15,11 @@ use crate::config::Secret;
 use crate::error::{EngineError, Fault};
 use crate::examine::Heritage;
 use crate::host::Host;
+use crate::mysql_family::profiler::MysqlProfiler;
 use crate::mysql_family::session::{APPLY, Call};
 use crate::mysql_family::{blockers, clients, lock, log_retention, tls};
 use crate::password_recovery::Renewal;
+use crate::profiler::Profiler;
 use crate::replication_tls::{Certificate, ReplicationTls, Shown};
 use crate::traits::*;
 use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
@@ -144,6 +146,11 @@ impl Health for Mariadb {
         let call = Call::new("count", deadline);
         // Clients may have taken all places at their own port.
         crate::mysql_family::counters::counts(&self.logged, "information_schema.PROCESSLIST", sizes, &call).await
+    }
+
+    fn profiler(&self) -> Box<dyn Profiler> {
+        // The few connections of the admin port are kept for failovers.
+        Box::new(MysqlProfiler::new(EngineKind::Mariadb, self.client.clone()))
     }
 
     fn contents(&self) -> Option<Box<dyn crate::Contents>> {

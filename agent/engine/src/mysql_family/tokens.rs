@@ -53,7 +53,7 @@ pub(crate) fn mentions(sql: &str, database: &str, columns: &[String]) -> bool {
     })
 }
 
-fn is_word(c: char) -> bool {
+pub(crate) fn is_word(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '_' | '$') || !c.is_ascii()
 }
 
@@ -65,7 +65,7 @@ fn token_length(sql: &[u8], string_quotes: &[u8]) -> usize {
     }
 }
 
-fn quoted_length(sql: &[u8], has_escapes: bool) -> usize {
+pub(crate) fn quoted_length(sql: &[u8], has_escapes: bool) -> usize {
     let (quote, mut at) = (sql[0], 1);
     while let Some(byte) = sql.get(at) {
         match *byte {

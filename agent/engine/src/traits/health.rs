@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use crate::profiler::Profiler;
 use crate::{Contents, EngineError, Status};
 
 /// Probes the server, and reads its status and counters.
@@ -49,6 +50,9 @@ pub trait Health: Send + Sync {
     /// # Errors
     /// As [`crate::traits::Health::status`].
     async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError>;
+
+    /// A sampler of the server's activity. It connects on first use.
+    fn profiler(&self) -> Box<dyn Profiler>;
 
     /// A reader of local table contents, with its own connection. `None` if consistency checks are unsupported.
     fn contents(&self) -> Option<Box<dyn Contents>>;
