@@ -16,7 +16,7 @@ pub trait Diagnostics: Send + Sync {
     /// Adds a request to the journal, by default at the present time. It must not block.
     fn record(&self, request: Request, at_ms: Option<u64>);
 
-    /// Answers a caller who has the role `view`.
+    /// Answers a caller who has the role that the topic needs.
     async fn read(&self, topic: Topic) -> Result<Value, ActError>;
 
     /// Sends a message to every notification target, and returns each result.
@@ -44,6 +44,17 @@ pub enum Topic {
     Endpoints,
     /// The delivery status of each notification target.
     Notifications,
+    /// Sampled sessions and statements.
+    Performance {
+        /// How far to look back, or 0 for the default.
+        window_s: u64,
+    },
+    /// The end of the agent's log.
+    AgentLog,
+    /// The end of the database server's log.
+    ServerLog,
+    /// The database server's CPU and memory use.
+    Resources,
 }
 
 impl Topic {
@@ -59,6 +70,13 @@ impl Topic {
             "/journal" => number("after").map(|after| Self::Journal { after }),
             "/endpoints" => Ok(Self::Endpoints),
             "/notifications" => Ok(Self::Notifications),
+            "/performance" => number("window_s").map(|window_s| Self::Performance { window_s }),
+            "/logs" => match query.get("source").map(String::as_str) {
+                None | Some("agent") => Ok(Self::AgentLog),
+                Some("server") => Ok(Self::ServerLog),
+                Some(_) => Err(ActError::Invalid("source must be agent or server".to_owned())),
+            },
+            "/resources" => Ok(Self::Resources),
             _ => return None,
         })
     }

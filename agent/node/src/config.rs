@@ -121,7 +121,8 @@ pub struct Config {
     /// Receivers of [notifications](../operate/notifications.md). Must be the same on all members. Default: none.
     #[serde(default)]
     pub notifications: Vec<NotificationTarget>,
-    /// Whether the agent samples sessions and statements for the console. Default: `false`.
+    /// Whether the agent samples sessions and statements for the [performance page](../operate/performance.md).
+    /// Default: `false`.
     #[serde(default)]
     pub performance: bool,
     /// The source that this cluster replicates from until cutover, for an [online migration](../migrate/online.md) or a

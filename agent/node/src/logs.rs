@@ -1,12 +1,16 @@
 //! Logging to standard error, as text or JSON. The log level can be changed at run time.
 
-use std::io::IsTerminal;
-use std::sync::Arc;
+use std::io::{self, IsTerminal, Write};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use clap::ValueEnum;
+use regent_supervisor::Tail;
+use tracing_subscriber::fmt::writer::MakeWriterExt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
+
+static RECENT: LazyLock<Mutex<Tail>> = LazyLock::new(|| Mutex::new(Tail::new(64 << 10)));
 
 /// Changes what is logged, in the syntax of `RUST_LOG`.
 pub type LogControl = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
@@ -23,14 +27,34 @@ pub enum LogFormat {
 /// Begins to log.
 pub fn start(format: LogFormat) -> LogControl {
     let (filter, control) = filter(&std::env::var("RUST_LOG").unwrap_or_else(|_| "info".to_owned()));
-    let lines = fmt::layer().with_writer(std::io::stderr);
-    let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+    let lines = fmt::layer().with_writer(io::stderr.and(|| Recent));
+    let colours = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let lines = match format {
         LogFormat::Text => lines.with_target(false).with_ansi(colours).boxed(),
         LogFormat::Json => lines.json().boxed(),
     };
     tracing_subscriber::registry().with(filter).with(lines).init();
     control
+}
+
+/// The last 64 KiB that this process logged, without a terminal's colours.
+pub fn recent() -> String {
+    let text = RECENT.lock().unwrap_or_else(PoisonError::into_inner).whole_lines();
+    let mut parts = text.split("\x1b[");
+    parts.next().into_iter().chain(parts.map(|part| part.split_once('m').map_or(part, |(_, rest)| rest))).collect()
+}
+
+struct Recent;
+
+impl Write for Recent {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        RECENT.lock().unwrap_or_else(PoisonError::into_inner).push(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// What is logged, and the way to change it. openraft tells every message at `info`; what matters of it is in our own lines.

@@ -8,6 +8,7 @@ mod journal;
 mod kubernetes;
 mod membership;
 mod notify;
+mod performance;
 mod security;
 mod server;
 mod shared;

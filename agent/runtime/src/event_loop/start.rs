@@ -120,7 +120,8 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
     let api = {
         let _traffic = traffic.enter();
         let certificates = ApiCertificates::of_member(place.tls.clone(), consensus.state());
-        backend::serve(&config, certificates, backend, figures, Some(AgentDiagnostics::start(&config, &journal, traffic)))?
+        let diagnostics = AgentDiagnostics::start(&config, &shared, engine.as_deref(), &journal, traffic);
+        backend::serve(&config, certificates, backend, figures, Some(diagnostics))?
     };
     certificate::keep(place.tls.clone());
     tokio::spawn(disk_reserve::keep(config.directory.clone()));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures_util::future::join_all;
 use regent_api::{ActError, Diagnostics, Topic};
+use regent_engine::traits::DatabaseEngine;
 use regent_journal::Request;
 use regent_node::config::Config;
 use serde_json::{Value, json};
@@ -12,17 +13,30 @@ use tokio::runtime::Handle;
 
 use crate::journal::Journal;
 use crate::notify::Notifier;
+use crate::performance::Sampler;
+use crate::server::inspector::Inspector;
+use crate::shared::Shared;
 
 pub(crate) struct AgentDiagnostics {
     config: Arc<Config>,
     journal: Arc<Journal>,
     notifiers: Vec<Arc<Notifier>>,
+    sampler: Option<Arc<Sampler>>,
+    inspector: Inspector,
 }
 
 impl AgentDiagnostics {
-    pub(crate) fn start(config: &Arc<Config>, journal: &Arc<Journal>, traffic: &Handle) -> Arc<dyn Diagnostics> {
+    pub(crate) fn start(
+        config: &Arc<Config>,
+        shared: &Arc<Shared>,
+        engine: Option<&dyn DatabaseEngine>,
+        journal: &Arc<Journal>,
+        traffic: &Handle,
+    ) -> Arc<dyn Diagnostics> {
         let notifiers = Notifier::start_all(config, journal, traffic);
-        Arc::new(Self { config: Arc::clone(config), journal: Arc::clone(journal), notifiers })
+        let sampler = engine.filter(|_| config.performance).map(|engine| Sampler::start(engine.profiler(), shared, traffic));
+        let inspector = Inspector::new(shared);
+        Arc::new(Self { config: Arc::clone(config), journal: Arc::clone(journal), notifiers, sampler, inspector })
     }
 
     fn endpoints(&self) -> Value {
@@ -43,11 +57,19 @@ impl Diagnostics for AgentDiagnostics {
     }
 
     async fn read(&self, topic: Topic) -> Result<Value, ActError> {
+        let lines = |log: String| json!({ "lines": log.lines().collect::<Vec<_>>() });
         match topic {
             Topic::Journal { after } => match self.journal.read_to_present(after).await {
                 Ok(page) => Ok(json!(page)),
                 Err(error) => Err(ActError::Unavailable(format!("cannot read the journal: {error}"))),
             },
+            Topic::Performance { window_s } => match &self.sampler {
+                Some(sampler) => sampler.report(window_s),
+                None => Ok(json!({ "enabled": false })),
+            },
+            Topic::AgentLog => Ok(lines(regent_node::logs::recent())),
+            Topic::ServerLog => self.inspector.log().await.map(lines),
+            Topic::Resources => self.inspector.resources().await,
             Topic::Endpoints => Ok(self.endpoints()),
             Topic::Notifications => Ok(self.notifiers.iter().map(|notifier| json!(notifier.status())).collect()),
         }

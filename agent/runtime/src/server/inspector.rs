@@ -1,0 +1,104 @@
+//! Asks the supervisor for the server's log and resource use. In a pod, only the supervisor shares the server's container.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use regent_api::ActError;
+use regent_supervisor::protocol::{Ask, Done, Hello, Usage};
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::shared::Shared;
+
+const DEADLINE: Duration = Duration::from_millis(2500);
+/// Lease renewals use the same connection, so readers take turns and pause first.
+const PAUSE: Duration = Duration::from_millis(50);
+/// CPU use is the mean since the previous reading, which must be within these ages.
+const SHORTEST: Duration = Duration::from_millis(500);
+const LONGEST: Duration = Duration::from_secs(15);
+
+pub(crate) struct Inspector {
+    shared: Arc<Shared>,
+    turn: Mutex<Option<Reading>>,
+}
+
+struct Reading {
+    at: Instant,
+    usage: Usage,
+    answer: Value,
+}
+
+impl Inspector {
+    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
+        Self { shared: Arc::clone(shared), turn: Mutex::default() }
+    }
+
+    pub(crate) async fn log(&self) -> Result<String, ActError> {
+        in_time(async {
+            let _turn = self.turn.lock().await;
+            // An older supervisor keeps only 2 KiB of one run.
+            let what = match self.hello().await? {
+                Hello { has_diagnostics: true, .. } => Ask::Log,
+                Hello { running: Some(_), .. } => Ask::Listen,
+                Hello { last_exit, .. } => return Ok(last_exit.map(|exit| exit.tail).unwrap_or_default()),
+            };
+            if let Done::Said { words } = self.ask(what).await? { Ok(words) } else { Err(unexpected()) }
+        })
+        .await
+    }
+
+    pub(crate) async fn resources(&self) -> Result<Value, ActError> {
+        in_time(async {
+            let mut last = self.turn.lock().await;
+            let before = match &*last {
+                Some(last) if last.at.elapsed() < SHORTEST => return Ok(last.answer.clone()),
+                Some(last) if last.at.elapsed() < LONGEST => last.usage,
+                _ => {
+                    let first = self.usage().await?;
+                    sleep(SHORTEST).await;
+                    first
+                }
+            };
+            let usage = self.usage().await?;
+            let answer = describe(before, usage);
+            *last = Some(Reading { at: Instant::now(), usage, answer: answer.clone() });
+            Ok(answer)
+        })
+        .await
+    }
+
+    async fn usage(&self) -> Result<Usage, ActError> {
+        if !self.hello().await?.has_diagnostics {
+            return Err(ActError::Conflict("the supervisor is too old to report resource use: restart this member".to_owned()));
+        }
+        if let Done::Usage(usage) = self.ask(Ask::Usage).await? { Ok(usage) } else { Err(unexpected()) }
+    }
+
+    async fn hello(&self) -> Result<Hello, ActError> {
+        sleep(PAUSE).await;
+        if let Done::Hello(hello) = self.ask(Ask::hello()).await? { Ok(hello) } else { Err(unexpected()) }
+    }
+
+    async fn ask(&self, what: Ask) -> Result<Done, ActError> {
+        let host = self.shared.host.get().ok_or_else(|| ActError::Conflict("a witness has no database server".to_owned()))?;
+        host.ask(what, DEADLINE).await.map_err(|error| ActError::Unavailable(error.detail))
+    }
+}
+
+fn describe(before: Usage, now: Usage) -> Value {
+    // CPU time starts at zero with a new supervisor.
+    let cores = now.cpu_ms.checked_sub(before.cpu_ms).map(|ms| ms as f64 / now.at_ms.saturating_sub(before.at_ms).max(1) as f64);
+    json!({
+        "cpu_cores": { "used": cores, "limit": now.cpu_limit, "host": now.host_cpus },
+        "memory_bytes": { "used": now.memory_bytes, "limit": now.memory_limit_bytes, "host": now.host_memory_bytes },
+    })
+}
+
+async fn in_time<T>(work: impl Future<Output = Result<T, ActError>>) -> Result<T, ActError> {
+    timeout(DEADLINE, work).await.map_err(|_| ActError::Unavailable("the supervisor did not answer in time".to_owned()))?
+}
+
+fn unexpected() -> ActError {
+    ActError::Unavailable("the supervisor sent an unexpected reply".to_owned())
+}
