@@ -1,5 +1,6 @@
 import pytest
-from fixtures import AuditedCluster, Receiver, kill_member
+from fixtures import AuditedCluster, kill_member
+from receiver import Receiver
 
 
 @pytest.fixture(scope="module")

@@ -7,7 +7,21 @@ import time
 from datetime import datetime, timedelta
 
 import pytest
-from browser import TARGET, button, card, check_screen, chromium, confirm, download, heading, log_in, open_page, screenshot, visit, watch_status
+from browser import (
+    TARGET,
+    button,
+    card,
+    check_screen,
+    chromium,
+    confirm,
+    download,
+    heading,
+    log_in,
+    open_page,
+    screenshot,
+    visit,
+    watch_status,
+)
 from commands import error_of, step, wait_for
 from fixtures import kill_member
 from playwright.sync_api import expect
@@ -230,6 +244,14 @@ def test_a_long_audit_log_and_no_backups(page, cluster):
     visit(page, "Backups")
     expect(page.get_by_text("takes no backups")).to_be_visible()
     screenshot(page, "backups-empty")
+
+
+def test_an_unexpected_reply_breaks_only_its_page(page, cluster):
+    page.route("**/api/audit?*", lambda route: route.fulfill(json={}))
+    log_in(page, cluster.tokens["auditor"])
+    page.get_by_role("link", name="Audit log").click()
+    expect(page.get_by_role("alert")).to_contain_text("cannot be shown")
+    visit(page, "Timeline")
 
 
 def test_bad_replies_cause_no_login_loop_retry_or_stale_health(page, cluster):

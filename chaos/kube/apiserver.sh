@@ -4,6 +4,7 @@
 #   chaos/kube/apiserver.sh start|stop|kill [--name NAME]     kill: SIGKILL, as a crash; stop: SIGTERM
 #
 # etcd stays up while the API server is stopped: what is tested is an API that does not answer, not one that forgets.
+# With REGENT_KUBE_OIDC_ISSUER, `start` trusts that issuer's tokens for the client `regent`. The cluster's CA must have certified it.
 set -euo pipefail
 verb=${1:-}
 [ "${2:-}" != --name ] || name=${3:?--name needs a name}
@@ -29,13 +30,16 @@ start_api() {
   # object another owner must be allowed to delete it.
   [ "$level" != api ] ||
     admission=(--enable-admission-plugins NodeRestriction,OwnerReferencesPermissionEnforcement --disable-admission-plugins ServiceAccount)
+  local oidc=()
+  [ -z "${REGENT_KUBE_OIDC_ISSUER:-}" ] || oidc=(--oidc-issuer-url "$REGENT_KUBE_OIDC_ISSUER" --oidc-client-id regent
+    --oidc-ca-file "$state/pki/ca.crt" --oidc-username-claim email --oidc-groups-claim groups --oidc-groups-prefix oidc:)
   start kube-apiserver "$bin/${apiserver:-kube-apiserver}" --etcd-servers "http://127.0.0.1:$etcd_port" \
     --bind-address "$api_host" --advertise-address "$api_host" --secure-port "$api_port" \
     --tls-cert-file "$state/pki/api.crt" --tls-private-key-file "$state/pki/api.key" --cert-dir "$state/pki" \
     --service-cluster-ip-range "$services" --service-account-issuer https://kubernetes.default.svc \
     --service-account-key-file "$state/pki/accounts.pub" --service-account-signing-key-file "$state/pki/accounts.key" \
     --token-auth-file "$state/pki/tokens.csv" --authorization-mode Node,RBAC --allow-privileged --kubelet-preferred-address-types InternalIP \
-    "${admission[@]}"
+    "${admission[@]}" "${oidc[@]}"
 }
 
 case $verb in
