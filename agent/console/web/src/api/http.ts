@@ -21,7 +21,7 @@ function explain(text: string): string | undefined {
   try {
     const { error, detail, remedy } = JSON.parse(text) as Record<string, string | undefined>;
     // Remedies that name HTTP methods are meant for API clients.
-    return error ?? (remedy && !/\b(GET|PATCH)\b/.test(remedy) ? `${detail}. Next step: ${remedy}` : detail);
+    return error ?? (remedy && !/\b(GET|PATCH)\b/.test(remedy) ? `${detail} (${remedy})` : detail);
   } catch {
     return undefined;
   }
