@@ -23,9 +23,15 @@ impl<T: Clone> Cache<T> {
         Self { ttl, entries: Mutex::default() }
     }
 
-    /// Concurrent requests for one key share one `load`.
+    /// Concurrent requests for one key share one `load`. A refusal is remembered, but a failure is not.
     pub(super) async fn get(&self, key: String, load: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
-        self.slot(key).get_or_init(|| load).await.clone()
+        let load = async move {
+            match load.await {
+                Err(problem) if problem.status().is_server_error() => Err(problem),
+                result => Ok(result),
+            }
+        };
+        self.slot(key).get_or_try_init(|| load).await?.clone()
     }
 
     fn slot(&self, key: String) -> Slot<T> {
