@@ -92,7 +92,8 @@ impl Clients {
     pub fn new(config: Config) -> anyhow::Result<Self> {
         let mut acting = config.clone();
         acting.connect_timeout = Some(Duration::from_secs(2));
-        acting.read_timeout = Some(CALL_TIMEOUT);
+        // `call` has the deadline. A read timeout would count the idle time of a pooled connection against the next call.
+        acting.read_timeout = None;
         acting.write_timeout = Some(CALL_TIMEOUT);
         acting.default_retry = false;
         let mut watching = config;
