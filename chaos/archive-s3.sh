@@ -32,7 +32,7 @@ trap end EXIT
 printf '{"identities":[{"name":"regent","credentials":[{"accessKey":"regent","secretKey":"only-for-tests"}],"actions":["Admin"]}]}' >"$dir/s3.json"
 mkdir "$dir/data"
 "$weed" server -s3 -dir="$dir/data" -ip="$host" -ip.bind="$host" -master.port="$port" -volume.port=$((port + 1)) \
-  -filer.port=$((port + 2)) -s3.port=$((port + 3)) -s3.config="$dir/s3.json" -master.volumeSizeLimitMB=256 -volume.max=20 >"$dir/log" 2>&1 &
+  -filer.port=$((port + 2)) -s3.port=$((port + 3)) -s3.port.iceberg=0 -s3.config="$dir/s3.json" -master.volumeSizeLimitMB=256 -volume.max=20 >"$dir/log" 2>&1 &
 server=$!
 for ((try = 0; try < 60; try++)); do
   if made=$(printf 's3.bucket.create -name backups\n' | timeout 10 "$weed" shell -master="$host:$port" 2>&1) && grep -q 'created bucket\|create bucket' <<<"$made"; then break; fi

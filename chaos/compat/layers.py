@@ -24,7 +24,7 @@ CLIENTS = dict.fromkeys(("ctl", "controller"), ("access", "client", "certs", "co
 FEATURES = [
     "command free_space progress server_version postgres_binaries",
     "scratch",
-    "backup journal migrate",
+    "backup dispose journal migrate",
     "restore",
     "upgrade",
     "archiver",

@@ -119,7 +119,7 @@ pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Re
         }
     }
     if seen.view.is_some() {
-        plan.status.audited = super::audit::report(database, &seen.records, &plan.status.audited, &hands.reach).await;
+        plan.status.audited = super::audit::report(seen.changes, &plan.status.audited, &hands.reach).await;
     }
     tell(client, database, stored.as_ref(), &plan, None).await?;
     Ok(plan.again)

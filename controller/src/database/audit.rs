@@ -66,12 +66,17 @@ fn inputs(object: &Value) -> BTreeMap<&str, &Value> {
     object["spec"].as_object().into_iter().flatten().chain(requests).map(|(name, value)| (name.as_str(), value)).collect()
 }
 
-/// Reports the changes that are not in `audited` to the agents, and returns the new `status.audited`.
-pub(super) async fn report(database: &Database, backups: &[Backup], audited: &[String], reach: &Reach) -> Vec<String> {
+/// The recent changes of a database and its backups, newest first.
+pub(super) fn changes(database: &Database, backups: &[Backup]) -> Vec<Reported> {
     let annotations = backups.iter().map(Backup::annotations).chain([database.annotations()]);
     let mut changes: Vec<Reported> = annotations.flat_map(|all| parse(all.get(CHANGES).map(String::as_str))).collect();
     changes.sort_by_key(|change| std::cmp::Reverse(change.at_ms));
     changes.truncate(2 * CHANGES_MAX);
+    changes
+}
+
+/// Reports the changes that are not in `audited` to the agents, and returns the new `status.audited`.
+pub(super) async fn report(changes: Vec<Reported>, audited: &[String], reach: &Reach) -> Vec<String> {
     let (mut done, pending): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| audited.contains(&change.request.id));
     for change in pending.into_iter().rev() {
         if !reach.record(&change).await {

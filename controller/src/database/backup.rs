@@ -7,6 +7,7 @@ pub(crate) mod catalog;
 pub mod disposal;
 pub(crate) mod identity;
 pub(crate) mod schedule;
+pub(crate) mod snapshot_disposal;
 pub mod snapshots;
 
 use kube::{CustomResource, KubeSchema};

@@ -16,7 +16,9 @@ use kube::{Client, Resource, ResourceExt};
 pub use reach::Reach;
 use serde::de::DeserializeOwned;
 
-use super::backup::{Backup, Method};
+use super::audit;
+use super::backup::disposal::Disposers;
+use super::backup::{Backup, Method, snapshot_disposal};
 use super::connection::{self, Account, Told};
 use super::kind::{Database, Origin};
 use super::observed::{Claim, ObservedState, Set, has_primary, refused_pod, renewed, trouble};
@@ -95,6 +97,7 @@ impl<'a> Looker<'a> {
         records.retain(|backup| backup.spec.database == name);
         let identities =
             records.iter_mut().flat_map(|backup| super::backup::identity::reconcile(self.database, backup)).collect();
+        let (changes, unmarked) = (audit::changes(self.database, &records), snapshot_disposal::unmarked(self.database, &records));
         let (snapshots, planned) = self.snapshots(&mut records).await;
         let secret = self.get::<Secret>(&cluster.shared()).await?;
         let reach = Reach::new(&pods, self.agent_port, self.get::<ConfigMap>(&cluster.shared()).await?.as_ref(), secret.as_ref());
@@ -142,7 +145,8 @@ impl<'a> Looker<'a> {
             identities,
             snapshots,
             planned,
-            disposers,
+            changes,
+            disposers: Disposers { unmarked, ..disposers },
             password: secret.as_ref().and_then(|secret| text(secret, "application")),
             fresh: [password(), password(), password()],
             untold,

@@ -55,6 +55,8 @@ pub struct ObservedState {
     pub snapshots: Vec<snapshots::Wish>,
     /// Snapshots that it has asked for by itself, the oldest first.
     pub planned: Vec<Backup>,
+    /// What the webhook has recorded for the audit log.
+    pub changes: Vec<regent_journal::Reported>,
     /// What enforces its disposal deadline.
     pub disposers: disposal::Disposers,
     /// The application's password, once the cluster has one.

@@ -13,7 +13,7 @@ use kube::runtime::watcher;
 use kube::{Client, ResourceExt};
 
 use super::apply::{LookError, see_to};
-use super::backup::Backup;
+use super::backup::{Backup, snapshot_disposal};
 use super::defaults::Defaults;
 use super::kind::Database;
 use super::metrics::Figures;
@@ -65,8 +65,12 @@ async fn within(watching: Client, namespace: Option<&String>, eyes: Arc<Reconcil
         .with_config(Config::default().concurrency(AT_ONCE))
         .owns(sets, ours)
         .watches(backups, watcher::Config::default(), of);
+    let disposals = Box::pin(snapshot_disposal::run(eyes.client.clone(), namespace));
     let looks = controller.run(look, failed, eyes);
-    looks.for_each(|_| std::future::ready(())).await;
+    tokio::select! {
+        () = looks.for_each(|_| std::future::ready(())) => {}
+        () = disposals => {}
+    }
 }
 
 async fn look(database: Arc<Database>, eyes: Arc<ReconcileContext>) -> Result<Action, LookError> {

@@ -222,7 +222,7 @@ async fn give_up(shared: &Arc<Shared>) -> Result<Value, ActError> {
     let step = step.filter(|step| step.since.is_none());
     let step =
         step.ok_or_else(|| ActError::Conflict("the data directories are being swapped: try again afterwards".to_owned()))?;
-    let (id, error) = (step.id.to_string(), "cancelled: the cluster's data are unchanged".to_owned());
+    let (id, error) = (step.id.to_string(), regent_journal::Restore::CANCELLED.to_owned());
     Step { over: true, error, ended_ms: clock::wall_ms(), ..step }.write(shared).map_err(ActError::Conflict)?;
     drop(turn);
     forget(shared);

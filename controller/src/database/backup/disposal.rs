@@ -19,8 +19,8 @@ use crate::{inject, names};
 /// Label of the CronJob and its pods: the database's name.
 pub(crate) const LABEL: &str = "regent.dev/disposes";
 /// Annotations of the CronJob: the Database that sets its deadline, and the cluster whose backups it deletes.
-const DATABASE_UID: &str = "regent.dev/database-uid";
-const CLUSTER_ID: &str = "regent.dev/cluster-id";
+pub(super) const DATABASE_UID: &str = "regent.dev/database-uid";
+pub(super) const CLUSTER_ID: &str = "regent.dev/cluster-id";
 const FAILING: SignedDuration = SignedDuration::from_hours(3);
 
 /// What is observed for the deadline.
@@ -32,6 +32,8 @@ pub struct Disposers {
     pub(crate) cluster_id: Option<String>,
     /// The repository and the pod spec that follow from the primary's pod.
     pub(crate) wanted: Option<(String, Value)>,
+    /// The database's snapshots that lack the cluster ID.
+    pub(crate) unmarked: Vec<String>,
 }
 
 impl Disposers {
@@ -67,7 +69,15 @@ pub(crate) fn steps(database: &Database, seen: &ObservedState, now: Timestamp) -
     }));
     let cutoff = stopped_cutoff(database, seen, now);
     let gone = seen.records.iter().filter(|record| taken(record).zip(cutoff).is_some_and(|(at, cutoff)| at < cutoff));
-    changed.into_iter().map(Step::ScheduleDisposal).chain(gone.map(|record| Step::Forget(record.name_any()))).collect()
+    let mark = |backup: &String| {
+        Some(Step::Annotate { backup: backup.clone(), annotations: [(CLUSTER_ID.to_owned(), found.cluster_id.clone()?)].into() })
+    };
+    changed
+        .into_iter()
+        .map(Step::ScheduleDisposal)
+        .chain(found.unmarked.iter().filter_map(mark))
+        .chain(gone.map(|record| Step::Forget(record.name_any())))
+        .collect()
 }
 
 /// A stopped database has no archiver that reports what is left.
@@ -76,7 +86,7 @@ fn stopped_cutoff(database: &Database, seen: &ObservedState, now: Timestamp) -> 
     now.checked_sub(SignedDuration::from_hours(24 * i64::from(deadline(database)?.ok()?))).ok()
 }
 
-fn taken(record: &Backup) -> Option<Timestamp> {
+pub(super) fn taken(record: &Backup) -> Option<Timestamp> {
     record.state().at.parse().ok()
 }
 
@@ -109,10 +119,16 @@ fn arguments(days: u32) -> Value {
     json!([format!("--older-than={days}d")])
 }
 
+/// The deadline that a CronJob applies.
+pub(super) fn days_of(job: &CronJob) -> Option<u32> {
+    let job = json!(job);
+    let argument = job.pointer("/spec/jobTemplate/spec/template/spec/containers/0/args/0")?.as_str()?;
+    argument.strip_prefix("--older-than=")?.strip_suffix('d')?.parse().ok()
+}
+
 fn with_deadline(database: &Database, job: &CronJob, days: u32) -> Option<Object> {
     let pod = json!(job)["spec"]["jobTemplate"]["spec"]["template"]["spec"].take();
-    let is_current =
-        pod["containers"][0]["args"] == arguments(days) && job.annotations().get(DATABASE_UID) == database.metadata.uid.as_ref();
+    let is_current = days_of(job) == Some(days) && job.annotations().get(DATABASE_UID) == database.metadata.uid.as_ref();
     let cluster_id = job.annotations().get(CLUSTER_ID).filter(|_| !is_current)?;
     Some(cron_job(database, job.name_any(), cluster_id, pod, days))
 }
@@ -159,7 +175,10 @@ mod tests {
     fn scheduled(running: Option<&str>) -> ObservedState {
         let seen = |jobs, id: Option<&str>| {
             let wanted = id.map(|_| ("s3://b/prod".to_owned(), json!({ "containers": [{ "name": "dispose" }] })));
-            ObservedState { disposers: Disposers { jobs, cluster_id: id.map(str::to_owned), wanted }, ..ObservedState::default() }
+            ObservedState {
+                disposers: Disposers { jobs, cluster_id: id.map(str::to_owned), wanted, unmarked: Vec::new() },
+                ..ObservedState::default()
+            }
         };
         let first = steps(&database("first", Some("90d")), &seen(Vec::new(), Some("a")), NOW);
         let [Step::ScheduleDisposal(job)] = &first[..] else { panic!("{first:?}") };

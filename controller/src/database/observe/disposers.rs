@@ -28,7 +28,7 @@ impl Looker<'_> {
         let Some(primary) = primary else { return Ok(Disposers { jobs, ..Disposers::default() }) };
         let cluster_id = cluster_id(reach, &primary.name_any()).await;
         let wanted = cluster_id.as_ref().and_then(|id| inject::disposer(primary, &name, id));
-        Ok(Disposers { jobs, cluster_id, wanted })
+        Ok(Disposers { jobs, cluster_id, wanted, ..Disposers::default() })
     }
 }
 
