@@ -28,7 +28,7 @@ MAIN := demo up down build image check test test-all scenarios scenario bench he
 # Every integration test but those of single engines, which start a hundred clusters.
 QUICK_TESTS := $(filter-out mysql mariadb postgres,$(sort $(basename $(notdir \
 	$(patsubst %/main.rs,%,$(wildcard $(foreach dir,* */*,$(dir)/tests/*.rs $(dir)/tests/*/main.rs)))))))
-SHELLCHECKED := charts/tests/cluster/console.sh agent/console/build.sh .ci/cache .ci/run .ci/seed $(addprefix chaos/,console/prepare.sh data/run.sh manual/machines.sh manual/run.sh pods/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
+SHELLCHECKED := benches/sampler.sh charts/tests/cluster/console.sh agent/console/build.sh .ci/cache .ci/run .ci/seed $(addprefix chaos/,console/prepare.sh data/run.sh manual/machines.sh manual/run.sh pods/keycloak.sh pods/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
@@ -67,7 +67,7 @@ build-demo:
 	@echo 'Building with the profile $(BUILD) (some minutes the first time). BUILD=release gives the speed of the shipped binaries.'
 	@cargo build --profile $(BUILD) --locked -p regent -p regentctl -p regent-chaos
 
-.PHONY: console console-if-possible console-demo
+.PHONY: console console-if-possible console-demo kube-console-demo
 console: ## build the web console, which the next build of regentctl embeds (Node.js)
 	@agent/console/build.sh
 
@@ -76,7 +76,11 @@ console-if-possible:
 
 console-demo: console build-demo ## drive Chromium through a failover and a restore on ENGINE, and check the audit log and the report (root)
 	@chaos/prepare.sh chaos/console/packages.txt
-	@REGENT_BIN=target/$(BUILD)/regent chaos/data/run.sh $(ENGINE) ../console -s $(ARGS)
+	@REGENT_BIN=target/$(BUILD)/regent chaos/data/run.sh $(ENGINE) ../console/test_{browser,journal}.py -s $(ARGS)
+
+kube-console-demo: console prepare ## the same on Kubernetes, with create, resize, clone, 200 databases and a Keycloak login (root; 10 min)
+	@chaos/prepare.sh chaos/console/packages.txt
+	@chaos/pods/run.sh test_console.py --engine $(ENGINE) $(ARGS)
 
 soak: ROUNDS = 500
 soak: build ## run the demo for hours (ROUNDS=500), print a line per round, and write REPORT=file.json

@@ -5,4 +5,4 @@
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 export REGENT_BIN=${REGENT_BIN:-$root/target/release/regent}
-exec "$root/chaos/data/run.sh" "${1:?name mysql, mariadb or postgres}" -c "$root/chaos/pytest.ini" -s "$root/benches/sampler.py"
+exec "$root/chaos/data/run.sh" "${1:?name mysql, mariadb or postgres}" -c "$root/chaos/pytest.ini" -s "$root/benches/test_sampler.py"

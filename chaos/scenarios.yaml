@@ -106,6 +106,18 @@ rows:
     needs: [root, micromamba]
     seconds: 300
     run: chaos/console/prepare.sh && chaos/data/run.sh $ENGINE ../console/test_browser.py
+  - name: alerts
+    needs: [root, micromamba]
+    seconds: 90
+    run: chaos/data/run.sh $ENGINE ../console/test_alerts.py
+  - name: performance
+    needs: [root, micromamba]
+    seconds: 150
+    run: chaos/console/prepare.sh && chaos/data/run.sh $ENGINE ../console/test_performance.py
+  - name: disposal
+    needs: [root, micromamba]
+    seconds: 600
+    run: chaos/archive-s3.sh chaos/data/run.sh $ENGINE ../console/test_disposal.py
 
   # Security
   - name: connection-flood
@@ -318,6 +330,19 @@ rows:
     needs: [nodes, micromamba]
     seconds: 780
     run: chaos/pods/run.sh test_api.py --engine $ENGINE
+  - name: kube-console/life
+    needs: [nodes, micromamba]
+    seconds: 780
+    run: chaos/console/prepare.sh && chaos/pods/run.sh test_console.py -k life --engine $ENGINE
+  - name: kube-console/login
+    engines: [postgres]
+    needs: [nodes, micromamba]
+    seconds: 780
+    run: chaos/console/prepare.sh && chaos/pods/run.sh test_console.py -k 'not life' --engine $ENGINE
+  - name: kube-disposal
+    needs: [nodes, micromamba]
+    seconds: 600
+    run: chaos/pods/run.sh test_disposal.py --engine $ENGINE
   - name: kube-days
     needs: [nodes, micromamba]
     seconds: 780

@@ -7,11 +7,11 @@ tools=$cache/lint
 
 shellcheck ./*.sh
 
-"$tools/venv/bin/ruff" format --quiet --no-cache --config lint/ruff.toml --diff python ../{blackbox,compat,console,data,manual,pods,reference}
-"$tools/venv/bin/ruff" check --quiet --no-cache --config lint/ruff.toml python ../{blackbox,compat,console,data,manual,pods,reference}
+"$tools/venv/bin/ruff" format --quiet --no-cache --config lint/ruff.toml --diff python ../../benches ../{blackbox,compat,console,data,manual,pods,reference}
+"$tools/venv/bin/ruff" check --quiet --no-cache --config lint/ruff.toml python ../../benches ../{blackbox,compat,console,data,manual,pods,reference}
 "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --python-executable "$cache/python/venv/bin/python" python
 for suite in ../{blackbox,compat,console,data,manual,pods,reference}; do
-  MYPYPATH=../blackbox:../data "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --exclude '(test_.*|conftest)\.py' "$suite"
+  MYPYPATH=../blackbox:../data:../console "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --exclude '(test_.*|conftest)\.py' "$suite"
 done
 
 unformatted=$(gofmt -l go)

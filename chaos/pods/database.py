@@ -70,15 +70,18 @@ class Database(StatefulSet):
         wait_for(f"the condition {name}", lambda: is_true(self.status(), name), seconds, pause=1)
 
     @contextmanager
-    def under_stress(self) -> Iterator[Writer]:
-        """Writes through the primary Service, with the Secret's current password, while the controller keeps being killed."""
+    def writing(self) -> Iterator[Writer]:
+        """Writes through the primary Service, with the Secret's current password."""
         root = run(CHAOS / "rootfs/build.sh", ENGINE, quiet=True).strip()
         address = self.namespace.field(f"service/{self.name}-primary", ".spec.clusterIP")
+        with writing(lambda: ["chroot", root, *self.login("app").client(SERVER_PORT, address)], self.sql) as writer:
+            yield writer
+
+    @contextmanager
+    def under_stress(self) -> Iterator[Writer]:
+        """The same, while the controller keeps being killed."""
         # A new controller waits 15 s for the Lease. Killed more often, none would ever work.
-        with (
-            writing(lambda: ["chroot", root, *self.login("app").client(SERVER_PORT, address)], self.sql) as writer,
-            repeating(lambda: error_of(kill_database_controller), lambda: random.uniform(20, 45)),
-        ):
+        with self.writing() as writer, repeating(lambda: error_of(kill_database_controller), lambda: random.uniform(20, 45)):
             yield writer
 
 

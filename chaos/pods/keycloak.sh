@@ -5,6 +5,7 @@ version=26.7.3
 chaos=$(cd "$(dirname "$0")/.." && pwd)
 home=${REGENT_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/regent}/keycloak-$version
 
+"$chaos/prepare.sh" "$chaos/apps/packages.txt" >&2
 mkdir -p "$home"
 cd "$home"
 exec 9>lock

@@ -1,4 +1,4 @@
-"""The web console on Kubernetes, in Chromium. It needs `chaos/console/prepare.sh`."""
+"""The web console on Kubernetes, in Chromium. `make kube-console-demo` installs what it needs."""
 
 import json
 import re
@@ -11,6 +11,7 @@ from kubernetes import COPY, ENGINE, POSTGRES, PROD, SYSTEM, install_regent, pro
 from outside import CA, CLIENT_SECRET, PASSWORD, USER, HttpsReceiver, keycloak
 from playwright.sync_api import expect
 from statefulset import CREATE_ORDERS, recovery_target
+from workload import Writer
 
 HOST = "regent-rest.regent-system.svc"
 URL = f"https://{HOST}/"
@@ -123,6 +124,7 @@ def fail_over(page, shop, receiver):
     shop.wait_until_restorable()
     visit(page, "Overview")
     expect(heading(page, "Healthy")).to_be_visible()
+    expect(card(page, "Resources")).to_contain_text(re.compile(r"Limit: 1(\.0)? GiB"))
     check_screen(page, "database")
     old = card(page, "Topology").get_by_role("article").first.get_attribute("aria-label")
     changed_at = watch_status(page)
@@ -207,11 +209,15 @@ def resize(page, shop):
     button(page, "Apply changes").click()
     expect(page.get_by_role("dialog")).to_contain_text("changed after this preview")
     assert PROD.field(shop.resource, ".spec.cpu") == "200m"
-    for name in ("Close", "Preview changes…", "Apply changes"):
-        button(page, name).click()
-    expect_audited(page, "cpu 250m")
-    wait_for("a resized pod", lambda: any('"cpu": "250m"' in json.dumps(pod["spec"]) for pod in shop.pods()), pause=2)
-    step("resized it")
+    shop.sql(Writer.TABLE)
+    with shop.writing() as writer:
+        for name in ("Close", "Preview changes…", "Apply changes"):
+            button(page, name).click()
+        expect_audited(page, "cpu 250m")
+        wait_for(
+            "resized pods", lambda: sum('"cpu": "250m"' in json.dumps(pod["spec"]) for pod in shop.pods()) == 3, 400, pause=2
+        )
+        writer.report_gap("resized it")
 
 
 def stop_and_delete(page):
@@ -265,6 +271,7 @@ def test_200_databases(request):
         stopped = PROD.get("database/archive")
         copies = "".join(json.dumps(stopped | {"metadata": {"name": f"db-{n:03}"}}) for n in range(198))
         PROD.kubectl("create", "--filename=-", stdin=copies)
+        PROD.kubectl("apply", "--server-side", "--subresource=status", "--filename=-", stdin=copies)
         log_in(page, account(PROD, "dba", "admin"))
         expect(heading(page, "200 databases in prod")).to_be_visible()
         page.reload(wait_until="commit")
