@@ -10,6 +10,7 @@ from database import API, SPEC, Database
 from kubernetes import COPY, ENGINE, POSTGRES, PROD, SYSTEM, install_regent, provision
 from outside import CA, CLIENT_SECRET, PASSWORD, USER, HttpsReceiver, keycloak
 from playwright.sync_api import expect
+from repository import Repository
 from statefulset import CREATE_ORDERS, recovery_target
 from workload import Writer
 
@@ -70,7 +71,7 @@ def expect_audited(page, words):
     wait_for(f"{words} in the audit log", is_listed, 120, pause=1)
 
 
-def create(page, shop):
+def create(page, shop, repository):
     expect(page.get_by_text("No databases here yet")).to_be_visible()
     check_screen(page, "databases-empty")
     button(page, "Create database…").click()
@@ -79,7 +80,7 @@ def create(page, shop):
     expect(page.locator("dialog")).to_have_count(0)
     page.keyboard.type("\nshop")
     page.get_by_label("Engine").select_option(ENGINE)
-    backup = {"Backup repository": "s3://backups/console", "Secret with its credentials": "keys"}
+    backup = {"Backup repository": repository.url, "Secret with its credentials": "keys"}
     for label, value in {"CPU": "200m", "Storage": "1Gi", "Memory": "1Mi", **backup}.items():
         field(page, label).fill(value)
     field(page, "Performance statistics").check()
@@ -171,6 +172,14 @@ def clone(page, target):
     step("cloned it")
 
 
+def check_journal(page, repository):
+    open_database(page, "shop")
+    visit(page, "Audit log")
+    expect(page.get_by_role("main")).to_contain_text(re.compile(r"Base backup \S+ is complete"))
+    assert not re.search(r"\(m\d ", page.get_by_role("main").inner_text())
+    wait_for("the archived journal", lambda: repository.names("prod/shop/journal/*"), 60)
+
+
 def check_roles(page):
     with open_page(page.context.browser, URL) as other:
         log_in(other, account(PROD, "auditor", "view"))
@@ -245,14 +254,15 @@ def stop_and_delete(page):
 
 def test_life_of_a_database():
     PROD.create().add_s3_keys()
-    shop = Database()
+    shop, repository = Database(), Repository()
     with console() as page, HttpsReceiver() as receiver:
         PROD.apply("v1", "Secret", "hook", stringData=receiver.secret())
         log_in(page, account(PROD, "dba", "admin"))
-        create(page, shop)
+        create(page, shop, repository)
         inspect(page, shop)
         fail_over(page, shop, receiver)
         clone(page, restore(page, shop))
+        check_journal(page, repository)
         check_roles(page)
         stop_and_delete(page)
         resize(page, shop)

@@ -15,6 +15,21 @@ use crate::{Entry, Event, Promotion, Restore};
 /// Missed backup times that one step records.
 const DUE_MAX: usize = 100;
 
+/// What the journal needs to know about backups. In a pod, only the archiver's container has the rest of their configuration.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct BackupPlan {
+    /// The base backup schedule, unless it is the default. An invalid one does not stop the agent.
+    pub at: Option<String>,
+    /// How often the archiver reports, if that is configured.
+    #[serde(default)]
+    pub interval_s: u64,
+}
+
+impl BackupPlan {
+    /// The agent's environment variable with this as JSON.
+    pub const VARIABLE: &str = "REGENT_BACKUP_PLAN";
+}
+
 /// What a member knows at one moment.
 #[derive(Clone, Copy)]
 pub struct Status<'a> {
@@ -117,6 +132,7 @@ impl Watch {
                 && member == status.member.id
                 && outcome == Outcome::Served
                 && reason != AppointReason::Bootstrap;
+            let why = with_names(&why, &status.cluster.members);
             let (primary, former) = (name(member), former.map(name));
             events.push((
                 at_ms,
@@ -167,4 +183,14 @@ impl Watch {
 fn taken_ms(base: &BaseStatus) -> u64 {
     let named = base.id.split_once('-').and_then(|(time, _)| time.parse::<Timestamp>().ok()?.as_millisecond().try_into().ok());
     named.unwrap_or(base.at_ms)
+}
+
+/// Replaces member IDs such as `m1` by names. On Kubernetes, `m1` is the pod `shop-0`.
+fn with_names(text: &str, members: &[MemberView]) -> String {
+    let name = |word: &str| {
+        let id = word.trim_end_matches([',', ':', ';']);
+        let member = members.iter().find(|member| member.id.to_string() == id)?;
+        members.iter().all(|member| member.name != id).then(|| word.replace(id, &member.name))
+    };
+    text.split(' ').map(|word| name(word).unwrap_or_else(|| word.to_owned())).collect::<Vec<_>>().join(" ")
 }

@@ -28,6 +28,7 @@ pub use passwords::read_given;
 use regent_core::EngineKind;
 use regent_core::settings::FirstSettings;
 use regent_core::state::Tags;
+use regent_journal::watch::BackupPlan;
 use serde::Deserialize;
 
 /// A member's configuration file.
@@ -135,6 +136,9 @@ pub struct Config {
     /// The Kubernetes namespace, in a pod.
     #[serde(skip)]
     pub namespace: Option<String>,
+    /// The plan of the archiver in another container of the pod.
+    #[serde(skip)]
+    pub sidecar_backups: Option<BackupPlan>,
 }
 
 /// This member's identity.
@@ -281,6 +285,12 @@ impl Config {
     /// How long a primary that is told to end waits for a successor.
     pub fn hand_over_patience(&self) -> Duration {
         Duration::from_millis(self.grace_ms / 10 * 6)
+    }
+
+    /// `None` if the cluster takes no backups.
+    pub fn backup_plan(&self) -> Option<BackupPlan> {
+        let own = self.backup.as_ref().map(|backup| BackupPlan { at: backup.at.clone(), interval_s: backup.interval_s });
+        own.or_else(|| self.sidecar_backups.clone())
     }
 
     /// How long the server may take for an orderly stop. What is left of the grace is for the kill and the agent's own end.

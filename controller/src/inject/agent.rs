@@ -1,6 +1,7 @@
 //! The parts that are added: containers, volumes, security contexts, as the API server wants them.
 
 use regent_core::{EngineKind, pod_env};
+use regent_journal::watch::BackupPlan;
 use serde_json::{Map, Value, json};
 
 use super::adoption::Adoption;
@@ -309,6 +310,7 @@ fn env(facts: &Facts, options: &Options, pod: &PodContext) -> Vec<Value> {
     if let Some(settings) = &facts.settings {
         set.push((pod_env::SETTINGS, settings.clone()));
     }
+    set.extend(facts.backups.kept.as_ref().map(|kept| (BackupPlan::VARIABLE, kept.plan.to_string())));
     set.extend(facts.performance.then(|| (pod_env::PERFORMANCE, true.to_string())));
     if let Some(percent) = &facts.verify_percent {
         set.push((pod_env::VERIFY_PERCENT, percent.clone()));

@@ -12,6 +12,7 @@ use anyhow::Context as _;
 use reader::Reader;
 use regent_core::settings::FirstSettings;
 use regent_core::{EngineKind, pod_env};
+use regent_journal::watch::BackupPlan;
 use regent_kube::{Pod, Repoint};
 
 use crate::config::{Backup, MoveIn, NotificationTarget, default_verify_percent};
@@ -75,6 +76,7 @@ pub(super) struct Environment {
     pub(super) old_arguments: Vec<String>,
     /// See [`crate::config::Config::backup`]; told to the process that makes them alone.
     backup: Option<Backup>,
+    sidecar_backups: Option<BackupPlan>,
 }
 
 /// The environment cannot be used.
@@ -131,6 +133,7 @@ impl Environment {
             command: reader.json(pod_env::SERVER_COMMAND),
             old_arguments: reader.json(pod_env::OLD_ARGUMENTS),
             backup: reader.json(pod_env::BACKUP),
+            sidecar_backups: reader.json(BackupPlan::VARIABLE),
         };
         if reader.problems.is_empty() { Ok(environment) } else { Err(EnvironmentError(reader.problems)) }
     }

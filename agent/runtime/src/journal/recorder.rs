@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use regent_archive::Schedule;
 use regent_journal::Event;
 use regent_journal::uptime::Span;
-use regent_journal::watch::{Status, Watch};
+use regent_journal::watch::{BackupPlan, Status, Watch};
 use regent_node::clock;
 use regent_node::config::Config;
 use regent_node::state::{backup_status, disposals, journal_outbox};
@@ -41,6 +41,7 @@ pub(super) struct Recorder {
     journal: Arc<Journal>,
     config: Arc<Config>,
     shared: Arc<Shared>,
+    backups: Option<BackupPlan>,
     schedule: Option<Schedule>,
     checkpoint: Checkpoint,
     /// The archived and the newest `seq` when the outbox was written.
@@ -55,7 +56,8 @@ impl Recorder {
             journal: Arc::clone(journal),
             config: Arc::clone(config),
             shared: Arc::clone(shared),
-            schedule: config.backup.as_ref().and_then(|backup| Schedule::read(backup.at.as_deref(), &config.cluster).ok()),
+            backups: config.backup_plan(),
+            schedule: config.backup_plan().and_then(|backup| Schedule::read(backup.at.as_deref(), &config.cluster).ok()),
             checkpoint: read(CHECKPOINT).or_else(|| read(SYNCED_CHECKPOINT)).unwrap_or_default(),
             offered: (0, 0),
             is_failing: false,
@@ -84,7 +86,7 @@ impl Recorder {
 
     fn tick(&mut self, tick: u64) -> io::Result<()> {
         let mut events = self.look();
-        if self.config.backup.is_some() && tick.is_multiple_of(CHECKPOINT_TICKS) {
+        if self.backups.is_some() && tick.is_multiple_of(CHECKPOINT_TICKS) {
             events.extend(self.checkpoint.watch.disposals(disposals::read(&self.shared.exchange)));
         }
         if tick.is_multiple_of(DROPPED_TICKS) {
@@ -115,7 +117,7 @@ impl Recorder {
     }
 
     fn look(&mut self) -> Vec<(u64, Event)> {
-        let (shared, now_ms, backup) = (&self.shared, clock::wall_ms(), self.config.backup.as_ref());
+        let (shared, now_ms, backup) = (&self.shared, clock::wall_ms(), self.backups.as_ref());
         if self.checkpoint.watch.needs_leader_view() {
             shared.cluster_glanced.store(now_ms, Ordering::Relaxed);
         }
@@ -139,7 +141,7 @@ impl Recorder {
     }
 
     fn offer(&mut self) -> io::Result<()> {
-        if self.config.backup.is_none() || self.config.witness {
+        if self.backups.is_none() || self.config.witness {
             return Ok(());
         }
         let (archived, newest) = (journal_outbox::archived(&self.shared.exchange), *self.journal.newest.borrow());

@@ -18,6 +18,12 @@ fn mounts(container: &Value) -> Vec<&str> {
 }
 
 #[test]
+fn the_agent_gets_the_schedule_for_its_journal() {
+    let after = injected(&with(json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/backup-at": "02:30" })));
+    assert_eq!(env(container(&after, "regent-agent"), "REGENT_BACKUP_PLAN")["value"], r#"{"at":"02:30"}"#);
+}
+
+#[test]
 fn the_archive_has_the_servers_programs_memory_of_its_own_and_alone_the_keys_of_the_store() {
     let all = json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/backup-secret": "keys", "regent.dev/backup-key-secret": "age", "regent.dev/backup-at": "02:30" });
     let mut before = with(all);

@@ -119,6 +119,7 @@ impl Environment {
             verify_percent: self.verify_percent,
             move_in: None,
             backup: self.backup.clone(),
+            sidecar_backups: self.sidecar_backups.clone(),
             join_remedy: (self.ordinal == 0 && !founds).then(|| self.founded_before()),
             cluster: self.cluster,
         }

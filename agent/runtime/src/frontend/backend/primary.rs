@@ -88,9 +88,10 @@ impl AgentBackend {
         }
         // It may have changed while the obstacles were looked for.
         let epoch = self.epoch_for(take_over)?;
-        let target = to.map_or_else(|| "the best candidate".to_owned(), |to| to.to_string());
+        let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+        let name = |id: MemberId| state.members.get(&id).map_or_else(|| id.to_string(), |member| member.name.clone());
+        let target = to.map_or_else(|| "the best candidate".to_owned(), name);
         if dry_run {
-            let state = Arc::clone(&self.shared.consensus().state().borrow().state);
             let outside = self.shared.outside.as_ref().filter(|_| state.stands_by()).zip(state.created.as_ref());
             if let Some((outside, created)) = outside
                 && let Some(refusal) = outside.refusal(&created.cluster_id).await
