@@ -8,11 +8,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from commands import CHAOS
-from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
+from playwright.sync_api import Browser, Locator, Page, ViewportSize, expect, sync_playwright
 
 AXE = CHAOS.parent / "agent/console/web/node_modules/axe-core/axe.min.js"
 FLAGS = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
-WIDE, NARROW = {"width": 1280, "height": 860}, {"width": 390, "height": 800}
+WIDE, NARROW = ViewportSize(width=1280, height=860), ViewportSize(width=390, height=800)
 PATIENCE_MS = 120_000
 TARGET = "Recovery target (UTC)"
 

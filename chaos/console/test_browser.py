@@ -126,6 +126,14 @@ def test_a_second_is_picked_by_pointer_or_keyboard(page, cluster):
     cluster.wait_for_base(2)
 
 
+def test_the_latest_second_of_an_idle_database_can_be_restored(page, cluster):
+    log_in(page, cluster.tokens["dba"])
+    visit(page, "Backups")
+    page.get_by_role("slider").press("End")
+    button(page, "Preview restore…").click()
+    expect(page.get_by_role("dialog")).to_contain_text("Nothing was changed", timeout=120_000)
+
+
 def test_a_dropped_table_is_restored_audited_and_undone(page, cluster):
     cluster.db.sql("CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1), (2), (3)")
     second = int(time.time()) + 2

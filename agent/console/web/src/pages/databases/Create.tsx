@@ -45,7 +45,14 @@ export function Create(props: Pick<Props, "namespaces" | "onClose">) {
       </div>
       <SizeFields spec={spec} onChange={edit} />
       <div className="columns">
-        <Field label="Backup repository" placeholder="Default, or s3://bucket/path" value={store} onChange={setStore} />
+        <Field
+          label="Backup repository"
+          placeholder="Default, or s3://bucket/path"
+          pattern="none|(s3|gs|az)://.+"
+          title="s3://bucket/path, gs://bucket/path, az://container/path or none"
+          value={store}
+          onChange={setStore}
+        />
         <Field label="Secret with its credentials" placeholder="Optional" value={secret} onChange={setSecret} />
       </div>
       <OptionFields spec={spec} onChange={edit} />
@@ -63,7 +70,8 @@ export function Clone({ onClose }: Pick<Props, "onClose">) {
     const ms = parseUtc(time);
     if (ms === undefined) throw new Error("Enter a valid UTC time as YYYY-MM-DD HH:MM:SS, or leave it empty.");
     // The dry run does not look into the repository.
-    if (ms > Date.now() || (recovery && ms < Date.parse(recovery.earliest))) throw new Error("No backup covers this time.");
+    if (!recovery) throw new Error("The database has not reported its restorable times yet. Try again in a minute.");
+    if (ms > Date.now() || ms < Date.parse(recovery.earliest)) throw new Error("No backup covers this time.");
     return { ...edits, at: new Date(ms).toISOString() };
   }
   return (
