@@ -159,6 +159,12 @@ automountServiceAccountToken: false
                         "nullable": true,
                         "type": "string"
                       },
+                      "disposeAfter": {
+                        "description": "Disposal deadline in days: \"90d\". A CronJob deletes older backups from the repository, even the last one, and also after\nthis Database is deleted. `keep` must fit within it. Volumes and snapshots are not deleted. Default: none.",
+                        "nullable": true,
+                        "pattern": "^[1-9][0-9]{0,4}d$",
+                        "type": "string"
+                      },
                       "drillAt": {
                         "description": "When a restore drill runs: a schedule as for `at`, or \"off\". Default: daily, an hour before a base backup.",
                         "nullable": true,
@@ -303,6 +309,43 @@ automountServiceAccountToken: false
                       }
                     ]
                   },
+                  "notifications": {
+                    "description": "Receivers of notifications about failovers, quorum loss and failed backups. A change starts a rolling update.",
+                    "items": {
+                      "description": "A receiver of notifications.",
+                      "properties": {
+                        "format": {
+                          "description": "slack for a Slack-compatible incoming webhook, or webhook for signed JSON.",
+                          "enum": [
+                            "slack",
+                            "webhook"
+                          ],
+                          "type": "string"
+                        },
+                        "secret": {
+                          "description": "Secret with the receiver's `url`, the signing `key` of a webhook, and optionally a `ca.crt` to trust.",
+                          "maxLength": 63,
+                          "pattern": "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$",
+                          "type": "string"
+                        }
+                      },
+                      "required": [
+                        "format",
+                        "secret"
+                      ],
+                      "type": "object"
+                    },
+                    "maxItems": 8,
+                    "type": "array",
+                    "x-kubernetes-list-map-keys": [
+                      "secret"
+                    ],
+                    "x-kubernetes-list-type": "map"
+                  },
+                  "performance": {
+                    "description": "Whether the agents sample sessions and statements for the console. A change starts a rolling update.",
+                    "type": "boolean"
+                  },
                   "pod": {
                     "description": "Merged into the pod template: {spec: {tolerations: […]}, metadata: {annotations: {…}}}. Users who cannot create pods in\nthe namespace may only set scheduling fields.",
                     "type": "object",
@@ -437,6 +480,13 @@ automountServiceAccountToken: false
                     "description": "The accounts of its applications, and the Secrets that have their passwords.",
                     "type": "object"
                   },
+                  "audited": {
+                    "description": "The IDs of the entries in the annotation regent.dev/changes that the audit log has.",
+                    "items": {
+                      "type": "string"
+                    },
+                    "type": "array"
+                  },
                   "backup": {
                     "description": "Effective backup configuration, from `spec.backup` or the installation's defaults.",
                     "nullable": true,
@@ -444,6 +494,12 @@ automountServiceAccountToken: false
                       "at": {
                         "description": "Base backup schedule: \"02:30 Europe/Berlin\", or a cron expression. Default: a time at night.",
                         "nullable": true,
+                        "type": "string"
+                      },
+                      "disposeAfter": {
+                        "description": "Disposal deadline in days: \"90d\". A CronJob deletes older backups from the repository, even the last one, and also after\nthis Database is deleted. `keep` must fit within it. Volumes and snapshots are not deleted. Default: none.",
+                        "nullable": true,
+                        "pattern": "^[1-9][0-9]{0,4}d$",
                         "type": "string"
                       },
                       "drillAt": {
@@ -1156,6 +1212,10 @@ rules:
   - apiGroups: [batch]
     resources: [jobs]
     verbs: [get, create]
+  # The disposal deadline outlives its Database, and ends when it is removed from the spec.
+  - apiGroups: [batch]
+    resources: [cronjobs]
+    verbs: [list, create, patch, delete]
   # Why a StatefulSet gets no pod, a full quota for one, is told nowhere else.
   - apiGroups: [""]
     resources: [events]
@@ -1712,6 +1772,32 @@ webhooks:
         namespace: regent-system
         path: /inject
         port: 443
+  # Records the author of each change for the audit log. No change waits for a controller that is down.
+  - name: author.regent.dev
+    admissionReviewVersions: [v1]
+    sideEffects: None
+    failurePolicy: Ignore
+    timeoutSeconds: 3
+    matchPolicy: Equivalent
+    matchConditions:
+      - name: not-the-reconciler
+        expression: request.userInfo.username != 'system:serviceaccount:regent-system:regent-databases'
+    namespaceSelector:
+      matchExpressions:
+        - { key: kubernetes.io/metadata.name, operator: In, values: ["shop"] }
+    rules:
+      - apiGroups: [regent.dev]
+        apiVersions: ["*"]
+        operations: [CREATE, UPDATE, DELETE]
+        resources: [databases, backups]
+        scope: Namespaced
+    clientConfig:
+      # The CA is put in by the controller, or by cert-manager.
+      service:
+        name: regent-webhook
+        namespace: regent-system
+        path: /inject
+        port: 443
 ---
 # Source: regent/templates/databases-pods.yaml
 # The pods of a Database are made with the rights of whoever sees to databases. So a person chooses of them what he could have done by
@@ -1789,6 +1875,12 @@ spec:
         authorizer.group('').resource('secrets').namespace(request.namespace).name(name).check('get').allowed()) || variables.free
       message: a Database uses the Secrets that it names, so you must be allowed to read them
       reason: Forbidden
+    - expression: >-
+        !has(object.spec.notifications) || variables.free || object.spec.notifications.all(target,
+        oldObject != null && has(oldObject.spec.notifications) && target in oldObject.spec.notifications) ||
+        authorizer.group('').resource('secrets').namespace(request.namespace).check('get').allowed()
+      message: a notification target is a Secret, so you must be allowed to read the namespace's Secrets to add one
+      reason: Forbidden
     # Who begins with a database of another namespace has its data, and the keys of its store.
     - expression: >-
         oldObject != null || !has(object.spec.from) || !has(object.spec.from.namespace) || object.spec.from.namespace == request.namespace ||
@@ -1819,6 +1911,7 @@ spec:
       - { apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [serviceaccounts, secrets, persistentvolumeclaims] }
       - { apiGroups: [apps], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [statefulsets] }
       - { apiGroups: [batch], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [jobs] }
+      - { apiGroups: [batch], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [cronjobs] }
       - { apiGroups: [networking.k8s.io], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [networkpolicies] }
   matchConditions:
     - name: sees-to-databases
@@ -1863,7 +1956,8 @@ spec:
       message: who sees to databases may make Secrets for applications and stores only
       reason: Forbidden
     - expression: >-
-        !(variables.kind in ['statefulsets', 'jobs']) || variables.privileged || [object.spec.template.spec].all(pod, !pod.?hostPID.orValue(false) &&
+        !(variables.kind in ['statefulsets', 'jobs', 'cronjobs']) || object == null || variables.privileged ||
+        [variables.kind == 'cronjobs' ? object.spec.jobTemplate.spec.template.spec : object.spec.template.spec].all(pod, !pod.?hostPID.orValue(false) &&
         !pod.?hostIPC.orValue(false) && !pod.?hostNetwork.orValue(false) && pod.?volumes.orValue([]).all(volume, !has(volume.hostPath)) &&
         (pod.containers + pod.?initContainers.orValue([])).all(one, !one.?securityContext.?privileged.orValue(false) &&
         one.?securityContext.?capabilities.?add.orValue([]).all(right, right in ['CHOWN', 'DAC_OVERRIDE', 'FOWNER', 'FSETID', 'IPC_LOCK', 'KILL',
@@ -1871,6 +1965,43 @@ spec:
       message: >-
         no pod of a Database reaches its node, unless the namespace has the label pod-security.kubernetes.io/enforce: privileged
       reason: Forbidden
+---
+# Source: regent/templates/databases.yaml
+# The controller makes the same check. It is no rule of the CRD, whose cost limit would need a maximum length for `keep`.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: regent-databases-disposal
+  labels:
+    app.kubernetes.io/name: regent
+    app.kubernetes.io/instance: regent
+    app.kubernetes.io/component: databases
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: regent
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: regent-0.1.0
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - { apiGroups: [regent.dev], apiVersions: ["*"], operations: [CREATE, UPDATE], resources: [databases] }
+  matchConditions:
+    - name: has-deadline
+      expression: has(object.spec.backup) && has(object.spec.backup.disposeAfter)
+  variables:
+    - name: days
+      expression: int(string(object.spec.backup.disposeAfter).replace('d', ''))
+    # The first match counts, so the defaults come last.
+    - name: keep
+      expression: string(object.spec.backup.?keep.orValue('')) + ' 7d 4w 12m'
+  validations:
+    - expression: >-
+        variables.days > int(variables.keep.find('[0-9]+d').replace('d', '')) &&
+        variables.days >= 7 * int(variables.keep.find('[0-9]+w').replace('w', '')) &&
+        variables.days >= 30 * int(variables.keep.find('[0-9]+m').replace('m', ''))
+      message: >-
+        backup.disposeAfter contradicts backup.keep, which is 7d 4w 12m by default: raise the deadline or shorten the retention,
+        for example to "7d 4w 3m" for 90d
 ---
 # Source: regent/templates/databases.yaml
 # A manifest that is deleted by mistake deletes no database. A namespace that goes takes its databases along.
@@ -2273,6 +2404,23 @@ metadata:
     helm.sh/chart: regent-0.1.0
 spec:
   policyName: regent-databases-objects
+  validationActions: [Deny]
+---
+# Source: regent/templates/databases.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: regent-databases-disposal
+  labels:
+    app.kubernetes.io/name: regent
+    app.kubernetes.io/instance: regent
+    app.kubernetes.io/component: databases
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: regent
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: regent-0.1.0
+spec:
+  policyName: regent-databases-disposal
   validationActions: [Deny]
 ---
 # Source: regent/templates/databases.yaml

@@ -1,4 +1,31 @@
 ---
+# Source: regent/templates/gateway.yaml
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: regent-gateway
+  namespace: regent-system
+  labels:
+    app.kubernetes.io/name: regent
+    app.kubernetes.io/instance: regent
+    app.kubernetes.io/component: gateway
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: regent
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: regent-0.1.0
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/instance: regent
+      app.kubernetes.io/component: gateway
+  policyTypes: [Ingress]
+  ingress:
+    - ports:
+        - { protocol: TCP, port: https }
+      from:
+        - podSelector:
+            matchLabels: { app.kubernetes.io/instance: "regent", app.kubernetes.io/component: rest }
+---
 # Source: regent/templates/networkpolicy.yaml
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -84,6 +111,22 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: regent
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: regent-0.1.0
+---
+# Source: regent/templates/gateway.yaml
+# Connects the web console to the agents. It checks each caller with the API server, and changes no Kubernetes object.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: regent-gateway
+  namespace: regent-system
+  labels:
+    app.kubernetes.io/name: regent
+    app.kubernetes.io/instance: regent
+    app.kubernetes.io/component: gateway
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
@@ -198,6 +241,12 @@ automountServiceAccountToken: false
                       "at": {
                         "description": "Base backup schedule: \"02:30 Europe/Berlin\", or a cron expression. Default: a time at night.",
                         "nullable": true,
+                        "type": "string"
+                      },
+                      "disposeAfter": {
+                        "description": "Disposal deadline in days: \"90d\". A CronJob deletes older backups from the repository, even the last one, and also after\nthis Database is deleted. `keep` must fit within it. Volumes and snapshots are not deleted. Default: none.",
+                        "nullable": true,
+                        "pattern": "^[1-9][0-9]{0,4}d$",
                         "type": "string"
                       },
                       "drillAt": {
@@ -344,6 +393,43 @@ automountServiceAccountToken: false
                       }
                     ]
                   },
+                  "notifications": {
+                    "description": "Receivers of notifications about failovers, quorum loss and failed backups. A change starts a rolling update.",
+                    "items": {
+                      "description": "A receiver of notifications.",
+                      "properties": {
+                        "format": {
+                          "description": "slack for a Slack-compatible incoming webhook, or webhook for signed JSON.",
+                          "enum": [
+                            "slack",
+                            "webhook"
+                          ],
+                          "type": "string"
+                        },
+                        "secret": {
+                          "description": "Secret with the receiver's `url`, the signing `key` of a webhook, and optionally a `ca.crt` to trust.",
+                          "maxLength": 63,
+                          "pattern": "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$",
+                          "type": "string"
+                        }
+                      },
+                      "required": [
+                        "format",
+                        "secret"
+                      ],
+                      "type": "object"
+                    },
+                    "maxItems": 8,
+                    "type": "array",
+                    "x-kubernetes-list-map-keys": [
+                      "secret"
+                    ],
+                    "x-kubernetes-list-type": "map"
+                  },
+                  "performance": {
+                    "description": "Whether the agents sample sessions and statements for the console. A change starts a rolling update.",
+                    "type": "boolean"
+                  },
                   "pod": {
                     "description": "Merged into the pod template: {spec: {tolerations: […]}, metadata: {annotations: {…}}}. Users who cannot create pods in\nthe namespace may only set scheduling fields.",
                     "type": "object",
@@ -478,6 +564,13 @@ automountServiceAccountToken: false
                     "description": "The accounts of its applications, and the Secrets that have their passwords.",
                     "type": "object"
                   },
+                  "audited": {
+                    "description": "The IDs of the entries in the annotation regent.dev/changes that the audit log has.",
+                    "items": {
+                      "type": "string"
+                    },
+                    "type": "array"
+                  },
                   "backup": {
                     "description": "Effective backup configuration, from `spec.backup` or the installation's defaults.",
                     "nullable": true,
@@ -485,6 +578,12 @@ automountServiceAccountToken: false
                       "at": {
                         "description": "Base backup schedule: \"02:30 Europe/Berlin\", or a cron expression. Default: a time at night.",
                         "nullable": true,
+                        "type": "string"
+                      },
+                      "disposeAfter": {
+                        "description": "Disposal deadline in days: \"90d\". A CronJob deletes older backups from the repository, even the last one, and also after\nthis Database is deleted. `keep` must fit within it. Volumes and snapshots are not deleted. Default: none.",
+                        "nullable": true,
+                        "pattern": "^[1-9][0-9]{0,4}d$",
                         "type": "string"
                       },
                       "drillAt": {
@@ -1053,6 +1152,10 @@ rules:
   - apiGroups: [batch]
     resources: [jobs]
     verbs: [get, create]
+  # The disposal deadline outlives its Database, and ends when it is removed from the spec.
+  - apiGroups: [batch]
+    resources: [cronjobs]
+    verbs: [list, create, patch, delete]
   # Why a StatefulSet gets no pod, a full quota for one, is told nowhere else.
   - apiGroups: [""]
     resources: [events]
@@ -1076,6 +1179,27 @@ rules:
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshotcontents]
     verbs: [get, create]
+---
+# Source: regent/templates/gateway.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: regent-gateway
+  labels:
+    app.kubernetes.io/name: regent
+    app.kubernetes.io/instance: regent
+    app.kubernetes.io/component: gateway
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: regent
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: regent-0.1.0
+rules:
+  # Finds the namespaces to offer a tenant.
+  - { apiGroups: [regent.dev], resources: [databases], verbs: [list] }
+  # Finds a database's agents, their CA and their token.
+  - { apiGroups: [apps], resources: [statefulsets], verbs: [get] }
+  - { apiGroups: [""], resources: [pods], verbs: [list] }
+  - { apiGroups: [""], resources: [configmaps, secrets], verbs: [get] }
 ---
 # Source: regent/templates/people.yaml
 # What people may do with databases. Whoever makes one says where its pods run; what they run only whoever may make pods, too.
@@ -1269,6 +1393,23 @@ roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-
 subjects:
   - { kind: ServiceAccount, name: regent-databases, namespace: regent-system }
 ---
+# Source: regent/templates/gateway.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: regent-gateway
+  labels:
+    app.kubernetes.io/name: regent
+    app.kubernetes.io/instance: regent
+    app.kubernetes.io/component: gateway
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: regent
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: regent-0.1.0
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-gateway }
+subjects:
+  - { kind: ServiceAccount, name: regent-gateway, namespace: regent-system }
+---
 # Source: regent/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -1370,7 +1511,7 @@ rules:
   # The webhook's certificate, and the key from which the tokens of members' APIs are derived.
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [regent-controller, regent-rest]
+    resourceNames: [regent-controller, regent-rest, regent-gateway]
     verbs: [get, update]
 ---
 # Source: regent/templates/databases.yaml
@@ -1431,6 +1572,27 @@ spec:
     app.kubernetes.io/component: databases
   ports:
     - { name: metrics, port: 8080, targetPort: health }
+---
+# Source: regent/templates/gateway.yaml
+apiVersion: v1
+kind: Service
+metadata:
+  name: regent-gateway
+  namespace: regent-system
+  labels:
+    app.kubernetes.io/name: regent
+    app.kubernetes.io/instance: regent
+    app.kubernetes.io/component: gateway
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: regent
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: regent-0.1.0
+spec:
+  selector:
+    app.kubernetes.io/instance: regent
+    app.kubernetes.io/component: gateway
+  ports:
+    - { name: https, port: 443, targetPort: https }
 ---
 # Source: regent/templates/rest.yaml
 apiVersion: v1
@@ -1650,6 +1812,7 @@ spec:
             - { name: REGENT_WEBHOOK_SERVICE, value: "regent-webhook" }
             - { name: REGENT_WEBHOOK_CONFIGURATION, value: "regent" }
             - { name: REGENT_WEBHOOK_SECRET, value: "regent-controller" }
+            - { name: REGENT_GATEWAY_SECRET, value: regent-gateway }
             - { name: REGENT_REST_SECRET, value: regent-rest }
             - { name: REGENT_REST_HOSTS, value: "regent-rest.regent-system.svc,db.example.org" }
             - { name: REGENT_WATCH_POLICIES, value: "true" }
@@ -1689,6 +1852,88 @@ spec:
                     app.kubernetes.io/name: regent
                     app.kubernetes.io/instance: regent
                     app.kubernetes.io/component: controller
+---
+# Source: regent/templates/gateway.yaml
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: regent-gateway
+  namespace: regent-system
+  labels:
+    app.kubernetes.io/name: regent
+    app.kubernetes.io/instance: regent
+    app.kubernetes.io/component: gateway
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: regent
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: regent-0.1.0
+spec:
+  replicas: 2
+  revisionHistoryLimit: 3
+  selector:
+    matchLabels:
+      app.kubernetes.io/instance: regent
+      app.kubernetes.io/component: gateway
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: regent
+        app.kubernetes.io/instance: regent
+        app.kubernetes.io/component: gateway
+        app.kubernetes.io/version: "0.1.0"
+        app.kubernetes.io/part-of: regent
+        app.kubernetes.io/managed-by: Helm
+        helm.sh/chart: regent-0.1.0
+    spec:
+      serviceAccountName: regent-gateway
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 65532
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: gateway
+          image: regent:0.1.0
+          imagePullPolicy: IfNotPresent
+          command: [/regent-controller, gateway]
+          env:
+            - { name: REGENT_GATEWAY_CERT_DIR, value: /var/run/regent/tls }
+            - { name: REGENT_WATCH_NAMESPACES, value: "" }
+            - { name: REGENT_LOG_FORMAT, value: json }
+            - { name: RUST_LOG, value: "info" }
+          ports:
+            - { name: https, containerPort: 8443 }
+            - { name: health, containerPort: 8080 }
+          readinessProbe:
+            httpGet: { path: /readyz, port: health }
+            periodSeconds: 5
+          livenessProbe:
+            httpGet: { path: /healthz, port: health }
+            periodSeconds: 10
+            failureThreshold: 6
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+          resources:
+            limits:
+              memory: 512Mi
+            requests:
+              cpu: 20m
+              memory: 32Mi
+          volumeMounts:
+            - { name: tls, mountPath: /var/run/regent/tls, readOnly: true }
+      volumes:
+        - name: tls
+          secret:
+            secretName: regent-gateway
+            defaultMode: 0440
+            items: [{ key: tls.crt, path: tls.crt }, { key: tls.key, path: tls.key }]
 ---
 # Source: regent/templates/rest.yaml
 apiVersion: apps/v1
@@ -1741,6 +1986,13 @@ spec:
           env:
             - { name: REGENT_REST_CERT_DIR, value: /var/run/regent/tls }
             - { name: REGENT_API_SERVER_CA, value: /var/run/regent/api/ca.crt }
+            - { name: REGENT_GATEWAY, value: "regent-gateway:443" }
+            - { name: REGENT_GATEWAY_CA, value: /var/run/regent/gateway/ca.crt }
+            - { name: REGENT_OIDC_ISSUER, value: "https://id.example.org" }
+            - { name: REGENT_OIDC_CLIENT_ID, value: "regent" }
+            - { name: REGENT_OIDC_REDIRECT_URL, value: "https://db.example.org/" }
+            - { name: REGENT_OIDC_SCOPES, value: "openid email profile" }
+            - { name: REGENT_OIDC_DIR, value: /var/run/regent/oidc }
             - { name: REGENT_LOG_FORMAT, value: json }
             - { name: RUST_LOG, value: "info" }
           ports:
@@ -1768,6 +2020,8 @@ spec:
           volumeMounts:
             - { name: tls, mountPath: /var/run/regent/tls, readOnly: true }
             - { name: api, mountPath: /var/run/regent/api, readOnly: true }
+            - { name: gateway, mountPath: /var/run/regent/gateway, readOnly: true }
+            - { name: oidc, mountPath: /var/run/regent/oidc, readOnly: true }
       volumes:
         # The CA's key, which may stand beside them, stays where it is.
         - name: tls
@@ -1776,6 +2030,8 @@ spec:
             defaultMode: 0440
             items: [{ key: tls.crt, path: tls.crt }, { key: tls.key, path: tls.key }]
         - { name: api, configMap: { name: kube-root-ca.crt } }
+        - { name: gateway, secret: { secretName: regent-gateway, items: [{ key: ca.crt, path: ca.crt }] } }
+        - { name: oidc, secret: { secretName: "oidc", defaultMode: 0440 } }
 ---
 # Source: regent/templates/policy.yaml
 # The API server itself lets the epoch of what leads to a primary only grow: a frozen agent that wakes up cannot take the Service
@@ -1887,6 +2143,31 @@ webhooks:
         namespace: regent-system
         path: /inject
         port: 443
+  # Records the author of each change for the audit log. No change waits for a controller that is down.
+  - name: author.regent.dev
+    admissionReviewVersions: [v1]
+    sideEffects: None
+    failurePolicy: Ignore
+    timeoutSeconds: 3
+    matchPolicy: Equivalent
+    matchConditions:
+      - name: not-the-reconciler
+        expression: request.userInfo.username != 'system:serviceaccount:regent-system:regent-databases'
+    namespaceSelector:
+      {}
+    rules:
+      - apiGroups: [regent.dev]
+        apiVersions: ["*"]
+        operations: [CREATE, UPDATE, DELETE]
+        resources: [databases, backups]
+        scope: Namespaced
+    clientConfig:
+      # The CA is put in by the controller, or by cert-manager.
+      service:
+        name: regent-webhook
+        namespace: regent-system
+        path: /inject
+        port: 443
 ---
 # Source: regent/templates/databases-pods.yaml
 # The pods of a Database are made with the rights of whoever sees to databases. So a person chooses of them what he could have done by
@@ -1964,6 +2245,12 @@ spec:
         authorizer.group('').resource('secrets').namespace(request.namespace).name(name).check('get').allowed()) || variables.free
       message: a Database uses the Secrets that it names, so you must be allowed to read them
       reason: Forbidden
+    - expression: >-
+        !has(object.spec.notifications) || variables.free || object.spec.notifications.all(target,
+        oldObject != null && has(oldObject.spec.notifications) && target in oldObject.spec.notifications) ||
+        authorizer.group('').resource('secrets').namespace(request.namespace).check('get').allowed()
+      message: a notification target is a Secret, so you must be allowed to read the namespace's Secrets to add one
+      reason: Forbidden
     # Who begins with a database of another namespace has its data, and the keys of its store.
     - expression: >-
         oldObject != null || !has(object.spec.from) || !has(object.spec.from.namespace) || object.spec.from.namespace == request.namespace ||
@@ -1994,6 +2281,7 @@ spec:
       - { apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [serviceaccounts, secrets, persistentvolumeclaims] }
       - { apiGroups: [apps], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [statefulsets] }
       - { apiGroups: [batch], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [jobs] }
+      - { apiGroups: [batch], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [cronjobs] }
       - { apiGroups: [networking.k8s.io], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [networkpolicies] }
   matchConditions:
     - name: sees-to-databases
@@ -2038,7 +2326,8 @@ spec:
       message: who sees to databases may make Secrets for applications and stores only
       reason: Forbidden
     - expression: >-
-        !(variables.kind in ['statefulsets', 'jobs']) || variables.privileged || [object.spec.template.spec].all(pod, !pod.?hostPID.orValue(false) &&
+        !(variables.kind in ['statefulsets', 'jobs', 'cronjobs']) || object == null || variables.privileged ||
+        [variables.kind == 'cronjobs' ? object.spec.jobTemplate.spec.template.spec : object.spec.template.spec].all(pod, !pod.?hostPID.orValue(false) &&
         !pod.?hostIPC.orValue(false) && !pod.?hostNetwork.orValue(false) && pod.?volumes.orValue([]).all(volume, !has(volume.hostPath)) &&
         (pod.containers + pod.?initContainers.orValue([])).all(one, !one.?securityContext.?privileged.orValue(false) &&
         one.?securityContext.?capabilities.?add.orValue([]).all(right, right in ['CHOWN', 'DAC_OVERRIDE', 'FOWNER', 'FSETID', 'IPC_LOCK', 'KILL',
@@ -2046,6 +2335,43 @@ spec:
       message: >-
         no pod of a Database reaches its node, unless the namespace has the label pod-security.kubernetes.io/enforce: privileged
       reason: Forbidden
+---
+# Source: regent/templates/databases.yaml
+# The controller makes the same check. It is no rule of the CRD, whose cost limit would need a maximum length for `keep`.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: regent-databases-disposal
+  labels:
+    app.kubernetes.io/name: regent
+    app.kubernetes.io/instance: regent
+    app.kubernetes.io/component: databases
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: regent
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: regent-0.1.0
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - { apiGroups: [regent.dev], apiVersions: ["*"], operations: [CREATE, UPDATE], resources: [databases] }
+  matchConditions:
+    - name: has-deadline
+      expression: has(object.spec.backup) && has(object.spec.backup.disposeAfter)
+  variables:
+    - name: days
+      expression: int(string(object.spec.backup.disposeAfter).replace('d', ''))
+    # The first match counts, so the defaults come last.
+    - name: keep
+      expression: string(object.spec.backup.?keep.orValue('')) + ' 7d 4w 12m'
+  validations:
+    - expression: >-
+        variables.days > int(variables.keep.find('[0-9]+d').replace('d', '')) &&
+        variables.days >= 7 * int(variables.keep.find('[0-9]+w').replace('w', '')) &&
+        variables.days >= 30 * int(variables.keep.find('[0-9]+m').replace('m', ''))
+      message: >-
+        backup.disposeAfter contradicts backup.keep, which is 7d 4w 12m by default: raise the deadline or shorten the retention,
+        for example to "7d 4w 3m" for 90d
 ---
 # Source: regent/templates/databases.yaml
 # A manifest that is deleted by mistake deletes no database. A namespace that goes takes its databases along.
@@ -2448,6 +2774,23 @@ metadata:
     helm.sh/chart: regent-0.1.0
 spec:
   policyName: regent-databases-objects
+  validationActions: [Deny]
+---
+# Source: regent/templates/databases.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: regent-databases-disposal
+  labels:
+    app.kubernetes.io/name: regent
+    app.kubernetes.io/instance: regent
+    app.kubernetes.io/component: databases
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: regent
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: regent-0.1.0
+spec:
+  policyName: regent-databases-disposal
   validationActions: [Deny]
 ---
 # Source: regent/templates/databases.yaml
