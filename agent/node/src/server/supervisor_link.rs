@@ -109,6 +109,7 @@ struct Connection {
     stream: UnixStream,
     input: Vec<u8>,
     waiting: HashMap<u64, oneshot::Sender<Result<Done, LinkError>>>,
+    is_shutting_down: bool,
 }
 
 /// Why a connection ended.
@@ -250,19 +251,19 @@ impl Task {
                 }
             }
             tokio::select! {
-                            read = connection.read() => if let Err(why) = read { return End::Broken(why) },
-                            order = self.orders.recv() => {
-                                let Some(QueuedRequest { what, answer }) = order else { return End::Unneeded };
-                                self.asked_to_exit = matches!(what, Ask::Exit);
-            let id = self.next_id;
-                                self.next_id += 1;
-                                connection.waiting.retain(|_, answer| !answer.is_closed());
-                                connection.waiting.insert(id, answer);
-                                if let Err(why) = connection.write(&Request { id, what }).await {
-                                    return End::Broken(why);
-                                }
-                            }
-                        }
+                read = connection.read() => if let Err(why) = read { return End::Broken(why) },
+                order = self.orders.recv() => {
+                    let Some(QueuedRequest { what, answer }) = order else { return End::Unneeded };
+                    self.asked_to_exit = matches!(what, Ask::Exit);
+                    let id = self.next_id;
+                    self.next_id += 1;
+                    connection.waiting.retain(|_, answer| !answer.is_closed());
+                    connection.waiting.insert(id, answer);
+                    if let Err(why) = connection.write(&Request { id, what }).await {
+                        return End::Broken(why);
+                    }
+                }
+            }
         }
     }
 
@@ -281,6 +282,8 @@ impl Task {
             }
             Event::Dying { .. } => self.events.send(LinkEvent::Dying).await,
             Event::Exited(exited) => self.events.send(LinkEvent::Exited(exited)).await,
+            // The supervisor repeats it after each `Hello`, which the console's reads send too.
+            Event::ShutdownRequested if std::mem::replace(&mut connection.is_shutting_down, true) => Ok(()),
             Event::ShutdownRequested => self.events.send(LinkEvent::ShutdownRequested).await,
         }
     }
@@ -293,7 +296,7 @@ impl Connection {
     async fn open(path: &Path) -> Result<(Self, Hello), String> {
         let conversation = async {
             let stream = supervisor_socket::connect(path).await?;
-            let mut connection = Self { stream, input: Vec::new(), waiting: HashMap::new() };
+            let mut connection = Self { stream, input: Vec::new(), waiting: HashMap::new(), is_shutting_down: false };
             let pass = supervisor_socket::pass(path);
             connection.write(&Request { id: 0, what: Ask::Hello { version: PROTOCOL_VERSION, pass } }).await?;
             loop {
@@ -395,6 +398,7 @@ mod tests {
 
         let (answer, ()) = tokio::join!(link.ask(Ask::ProbeDisk, LIMIT), async {
             let asked = request(&mut stream).await;
+            send(&mut stream, &Event::ShutdownRequested).await;
             send(&mut stream, &Event::ShutdownRequested).await;
             send(
                 &mut stream,
