@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use regent_archive::{DisposalLog, JournalArchive, Store};
+use regent_core::Reason;
 use regent_node::clock;
 use regent_node::config::source::Source;
 use regent_node::state::journal_outbox;
@@ -42,12 +43,18 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     crate::command::block_on(async {
         let store = Store::open(&settings)?;
         let (archive, disposals) = (JournalArchive::open(&store, &cluster), DisposalLog::open(&store, &cluster));
-        let objects = archive.list().await?;
+        let (objects, records) = (archive.list().await?, disposals.list(0).await?);
+        if objects.is_empty() && records.is_empty() {
+            let why = format!(
+                "the repository has no journal of {cluster}: check the name, and on Kubernetes append /NAMESPACE to --store"
+            );
+            anyhow::bail!(Reason::InvalidRequest.tag(why));
+        }
         let mut downloads = stream::iter(&objects).map(|(_, name)| archive.get(name)).buffered(PARALLEL_READS);
         while let Some(lines) = downloads.next().await {
             std::io::stdout().write_all(&lines?)?;
         }
-        for seq in disposals.list(0).await? {
+        for seq in records {
             let record: serde_json::Value = disposals.get(seq).await?;
             writeln!(std::io::stdout(), "{record}")?;
         }
