@@ -41,10 +41,14 @@ def open_page(browser: Browser, url: str) -> Iterator[Page]:
 
 
 def watch_status(page: Page) -> Callable[[], float]:
-    """The result tells when the status first changed. Playwright's own polling would add up to a second."""
+    """The result tells when the status or the primary first changed. A quick failover ends between two of the page's polls."""
+    # Playwright's own polling would add up to a second.
     page.evaluate("""() => {
-        const status = document.querySelector('header [role=status]')
-        new MutationObserver(() => window.changedAt ??= Date.now()).observe(status, {subtree: true, characterData: true})
+        const find = selector => document.querySelector(selector)
+        const shown = () => find('header [role=status]')?.textContent + find('article.member')?.ariaLabel
+        const before = shown()
+        new MutationObserver(() => shown() != before && (window.changedAt ??= Date.now()))
+            .observe(document.body, {subtree: true, childList: true, characterData: true})
     }""")
     return lambda: page.evaluate("changedAt") / 1000
 

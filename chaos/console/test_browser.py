@@ -129,7 +129,7 @@ def test_a_second_is_picked_by_pointer_or_keyboard(page, cluster):
 def test_the_latest_second_of_an_idle_database_can_be_restored(page, cluster):
     log_in(page, cluster.tokens["dba"])
     visit(page, "Backups")
-    page.get_by_role("slider").press("End")
+    page.get_by_role("slider").press("ArrowLeft")
     button(page, "Preview restore…").click()
     expect(page.get_by_role("dialog")).to_contain_text("Nothing was changed", timeout=120_000)
 
