@@ -160,6 +160,7 @@ def clone(page, target):
     field(page, "Name").fill("staging")
     field(page, TARGET).fill(target)
     page.get_by_role("dialog").get_by_label("Members").select_option("1")
+    expect(page.get_by_role("dialog")).to_contain_text("Restorable from")
     check_screen(page, "clone")
     button(page, "Preview…").click()
     expect(dialog(page, "Clone")).to_contain_text("from.database: shop")
