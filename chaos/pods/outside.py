@@ -22,7 +22,7 @@ TOKEN_SECONDS = 20
 def certificate() -> tuple[Path, Path]:
     """A certificate for HOST from the cluster's CA, and its key."""
     crt, key = STATE / "outside.crt", STATE / "outside.key"
-    request = ["-newkey", "rsa:2048", "-nodes", "-subj", "/CN=outside", "-out", crt, "-keyout", key]
+    request = ["-newkey", "rsa:2048", "-nodes", "-subj", "/CN=outside", "-out", str(crt), "-keyout", str(key)]
     extensions = ["-addext", f"subjectAltName=IP:{HOST}", "-addext", "basicConstraints=CA:FALSE"]
     run("openssl", "req", *request, *extensions, "-CA", CA, "-CAkey", CA.with_suffix(".key"))
     return crt, key
@@ -68,7 +68,7 @@ def keycloak(redirect_url: str) -> Iterator[str]:
     with socket.create_server((HOST, 0)) as free:
         port = free.getsockname()[1]
     crt, key = certificate()
-    command = [home / "bin/kc.sh", "start", "--optimized", "--import-realm", "--cache=local", "--log-level=warn"]
+    command = [str(home / "bin/kc.sh"), "start", "--optimized", "--import-realm", "--cache=local", "--log-level=warn"]
     command += [f"--hostname={HOST}", f"--http-host={HOST}", f"--https-port={port}"]
     command += [f"--https-certificate-file={crt}", f"--https-certificate-key-file={key}"]
     issuer = f"https://{HOST}:{port}/realms/company"
