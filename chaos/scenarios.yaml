@@ -332,16 +332,16 @@ rows:
     run: chaos/pods/run.sh test_api.py --engine $ENGINE
   - name: kube-console/life
     needs: [nodes, micromamba]
-    seconds: 780
+    seconds: 540
     run: chaos/console/prepare.sh && chaos/pods/run.sh test_console.py -k life --engine $ENGINE
   - name: kube-console/login
     engines: [postgres]
     needs: [nodes, micromamba]
-    seconds: 780
+    seconds: 480
     run: chaos/console/prepare.sh && chaos/pods/run.sh test_console.py -k 'not life' --engine $ENGINE
   - name: kube-disposal
     needs: [nodes, micromamba]
-    seconds: 600
+    seconds: 300
     run: chaos/pods/run.sh test_disposal.py --engine $ENGINE
   - name: kube-days
     needs: [nodes, micromamba]
