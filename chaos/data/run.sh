@@ -7,6 +7,7 @@
 #   SERVERS          oldest or newest version of the engine (default: by SEED)
 #   REGENT_BIN       the agent; regentctl lies beside it (default: the debug build)
 #   REGENT_RELEASED  directory with the binaries of 2485ba03 (default: built by chaos/programs.sh)
+#   REGENT_SUITE     directory of the tests (default: this one)
 #   SAMPLE           absolute paths of the SQL files of a sample database such as pagila or sakila
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -21,7 +22,7 @@ esac
 REGENT_BIN=$(realpath "${REGENT_BIN:-${CARGO_TARGET_DIR:-$here/../../target}/debug/regent}")
 export REGENT_BIN PYTHONDONTWRITEBYTECODE=1
 tools=$("$here/../apps/install.sh" lint)/lint
-cd "$here"
+cd "${REGENT_SUITE:-$here}"
 # Mounts and servers end with these namespaces. The shell is their first process, and reaps orphans.
 exec unshare --mount --pid --fork --kill-child --mount-proc bash -c '"$@"; exit' - \
   "$tools/venv/bin/python" -m pytest -p reporting "$@"

@@ -23,7 +23,7 @@ type client struct {
 
 func main() {
 	postgres, timeouts := os.Getenv("DB_ENGINE") == "postgres", os.Getenv("DB_TIMEOUTS") == "true"
-	pool, err := openPool(postgres, timeouts)
+	pool, err := openPool(postgres, timeouts, tlsOptions(postgres))
 	if err != nil {
 		log.Fatalf("open the pool: %v", err)
 	}
@@ -38,9 +38,23 @@ func main() {
 	select {}
 }
 
+func tlsOptions(postgres bool) []string {
+	switch {
+	case os.Getenv("DB_TLS") != "true":
+		return nil
+	case postgres:
+		return []string{"sslmode=require"}
+	default:
+		return []string{"tls=skip-verify"}
+	}
+}
+
 func (c *client) work(worker int64) {
 	for {
 		id, outcome := c.lastID.Add(1), "committed"
+		if os.Getenv("PRINT_STARTS") == "true" {
+			fmt.Println(worker, id, time.Now().UnixMilli(), "started")
+		}
 		if err := c.request(context.Background(), id); err != nil {
 			outcome = "failed " + strings.Join(strings.Fields(err.Error()), " ")
 		}

@@ -17,6 +17,9 @@ public final class Client {
     if (Boolean.parseBoolean(env("DB_TIMEOUTS"))) {
       setTimeouts(pool, driver);
     }
+    if (Boolean.parseBoolean(System.getenv("DB_TLS"))) {
+      requireTls(pool, driver);
+    }
     AtomicLong ids = new AtomicLong(Long.parseLong(env("FIRST_ID")));
     for (int i = 0; i < Integer.parseInt(env("WORKERS")); i++) {
       int worker = i;
@@ -43,12 +46,22 @@ public final class Client {
     pool.setConnectionTestQuery("SELECT 1");
   }
 
+  private static void requireTls(HikariDataSource pool, String driver) {
+    switch (driver) {
+      case "postgresql" -> pool.addDataSourceProperty("sslmode", "require");
+      case "mysql" -> pool.addDataSourceProperty("sslMode", "REQUIRED");
+      default -> pool.addDataSourceProperty("sslMode", "trust");
+    }
+  }
+
   private static void work(DataSource pool, int worker, AtomicLong ids) {
     try {
       while (true) {
         long id = ids.getAndIncrement();
-        String outcome = request(pool, id);
-        System.out.println(worker + " " + id + " " + System.currentTimeMillis() + " " + outcome);
+        if (Boolean.parseBoolean(System.getenv("PRINT_STARTS"))) {
+          report(worker, id, "started");
+        }
+        report(worker, id, request(pool, id));
         Thread.sleep(ThreadLocalRandom.current().nextLong(100, 300));
       }
     } catch (InterruptedException interrupted) {
@@ -71,6 +84,10 @@ public final class Client {
       return outcome + " " + error.toString().lines().findFirst().orElseThrow();
     }
     return outcome;
+  }
+
+  private static void report(int worker, long id, String event) {
+    System.out.println(worker + " " + id + " " + System.currentTimeMillis() + " " + event);
   }
 
   private static String env(String name) {

@@ -5,8 +5,9 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 const postgres = env.DB_ENGINE === "postgres";
 const { createPool } = await import(postgres ? "./pg.js" : "./mysql2.js");
+const ssl = env.DB_TLS === "true" ? { rejectUnauthorized: false } : undefined;
 const transaction = createPool(
-  { host: env.DB_HOST, port: Number(env.DB_PORT), user: env.DB_USER, password: env.DB_PASSWORD, database: env.DB_NAME },
+  { host: env.DB_HOST, port: Number(env.DB_PORT), user: env.DB_USER, password: env.DB_PASSWORD, database: env.DB_NAME, ssl },
   env.DB_TIMEOUTS === "true",
 );
 let nextId = Number(env.FIRST_ID);
@@ -31,6 +32,7 @@ async function request(id) {
 async function work(worker) {
   for (;;) {
     const id = nextId++;
+    if (env.PRINT_STARTS === "true") stdout.write(`${worker} ${id} ${Date.now()} started\n`);
     const outcome = await request(id);
     stdout.write(`${worker} ${id} ${Date.now()} ${outcome}\n`);
     await sleep(randomInt(100, 300));
