@@ -16,6 +16,7 @@ mod launch;
 mod marker;
 mod memory_tables;
 mod passwords;
+mod proxy_lookups;
 mod proxy_protocol;
 mod read_only_bypass;
 mod receive;
@@ -54,6 +55,8 @@ pub struct Mariadb {
     watch: PersistentConnection,
     /// The write probe: a stalled disk must not silence the questions either.
     probe: PersistentConnection,
+    /// For `regent proxy`.
+    lookups: PersistentConnection,
     client: Target,
     logged: Target,
     /// A marker that missed its deadline: it cannot be taken back, and waits for its replica. At most one.
@@ -99,6 +102,8 @@ impl Mariadb {
             control: Arc::new(kept()),
             watch: kept(),
             probe: kept(),
+            // The few connections of the admin port are kept for failovers.
+            lookups: PersistentConnection::new(target(config.port)),
             client: target(config.port),
             logged: target(config.admin_port),
             marker: Mutex::new(None),

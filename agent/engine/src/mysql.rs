@@ -29,6 +29,7 @@ mod init_connect;
 mod logins;
 mod passwords;
 mod primary;
+mod proxy_lookups;
 mod read_only_bypass;
 mod reclone;
 mod replica;
@@ -81,6 +82,8 @@ pub struct Mysql {
     /// The write probe: a change of accounts may wait for a backup's lock.
     probe: PersistentConnection,
     marker: PersistentConnection,
+    /// For `regent proxy`.
+    lookups: PersistentConnection,
     client_port: Target,
     /// Set where the server takes nobody there without TLS.
     needs_tls: AtomicBool,
@@ -117,6 +120,7 @@ impl Mysql {
             unlogged: PersistentConnection::new(unlogged.clone()),
             probe: PersistentConnection::new(unlogged),
             marker: PersistentConnection::new(admin_port.clone()),
+            lookups: PersistentConnection::new(admin_port.clone().with_setup("SET SESSION max_execution_time = 2000")),
             needs_tls: false.into(),
             client_port: Target::new("127.0.0.1", config.port, AGENT, &config.admin_password),
             // `super_read_only` binds the agent too: no write comes after a demotion.
@@ -219,7 +223,7 @@ impl Lifecycle for Mysql {
     }
 
     fn disconnect(&self) {
-        for kept in [&self.control, &self.status, &self.unlogged, &self.probe, &self.marker] {
+        for kept in [&self.control, &self.status, &self.unlogged, &self.probe, &self.marker, &self.lookups] {
             kept.disconnect();
         }
     }

@@ -46,6 +46,7 @@ mod pending;
 mod profiler;
 mod programs;
 mod promotion;
+mod proxy_lookups;
 mod receiver;
 mod reload;
 mod renew;
@@ -100,6 +101,8 @@ pub struct Postgres {
     status: PersistentConnection,
     /// For commits that wait for replicas.
     marker: PersistentConnection,
+    /// For `regent proxy`.
+    lookups: PersistentConnection,
     shared: Arc<Mutex<Memory>>,
     /// Held by whoever changes who may connect.
     door: tokio::sync::Mutex<clients::ClientRulesState>,
@@ -167,9 +170,10 @@ impl Postgres {
             .with_socket(config.run_dir.clone())
             .for_superuser();
         let marker = PersistentConnection::new(target.clone().with("synchronous_commit", "on").with("statement_timeout", "0"));
+        let lookups = PersistentConnection::new(target.clone().with("statement_timeout", "2000"));
         let (control, status) =
             (PersistentConnection::new(target.clone()), PersistentConnection::new(target.with("statement_timeout", "5000")));
-        Ok(Self { config, control, status, marker, shared: Arc::default(), door: tokio::sync::Mutex::default() })
+        Ok(Self { config, control, status, marker, lookups, shared: Arc::default(), door: tokio::sync::Mutex::default() })
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {

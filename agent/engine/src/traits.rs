@@ -6,6 +6,7 @@ mod data;
 mod health;
 mod lifecycle;
 mod optional;
+mod proxy;
 mod replication;
 mod security;
 
@@ -13,6 +14,7 @@ pub use data::{Backup, Import, Reclone};
 pub use health::Health;
 pub use lifecycle::Lifecycle;
 pub use optional::{BinlogReplication, ClientControl, ProxyProtocol, WalRecovery, WalRetention};
+pub use proxy::ProxyLookups;
 use regent_core::EngineKind;
 pub use replication::{Replication, SyncReplication};
 pub use security::{Accounts, Tls};
@@ -22,7 +24,7 @@ pub use security::{Accounts, Tls};
 /// A server always starts read-only, detached from replication and closed to clients. Only the calls of these traits change that.
 /// Each `deadline` bounds the whole call, including the connection. After a [`crate::Fault::Timeout`] the outcome is unknown.
 pub trait DatabaseEngine:
-    Lifecycle + Health + Replication + SyncReplication + Reclone + Backup + Import + Accounts + Tls
+    Lifecycle + Health + Replication + SyncReplication + Reclone + Backup + Import + Accounts + Tls + ProxyLookups
 {
     /// MySQL, MariaDB or PostgreSQL.
     fn kind(&self) -> EngineKind;

@@ -1,0 +1,52 @@
+//! Reads password verifiers and the names of user variables for `regent proxy`.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use regent_proxyapi::{Method, UserVariables, Verifier};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::Mysql;
+use crate::mysql_family::session::{Call, literal};
+use crate::traits::ProxyLookups;
+use crate::{EngineError, Fault};
+
+#[async_trait]
+impl ProxyLookups for Mysql {
+    async fn verifiers(&self, user: &str, method: Method, deadline: Duration) -> Result<Vec<Verifier>, EngineError> {
+        let call = Call::new("look up an account", deadline);
+        if method == Method::CachingSha2 {
+            // The server keeps this verifier only in a cache that SQL cannot read.
+            let Some(account) = self.config.application.clone().filter(|account| account.user == user) else {
+                return Ok(Vec::new());
+            };
+            let Ok(Ok(passwords)) = timeout(deadline, spawn_blocking(move || account.password.known())).await else {
+                return Err(call.error(Fault::Timeout, "cannot read the password file in time"));
+            };
+            return Ok(passwords.iter().map(|password| Verifier::caching_sha2(password.as_bytes())).collect());
+        }
+        // A comparison of text would ignore trailing spaces.
+        let sql = format!(
+            "SELECT authentication_string AS newest, user_attributes->>'$.additional_password' AS retained FROM mysql.user \
+             WHERE plugin = 'mysql_native_password' AND CAST(user AS BINARY) = {}",
+            literal(user)
+        );
+        let rows = self.lookups.lock(&call).await?.rows(&call, &sql).await?;
+        Ok(rows.iter().flat_map(|row| [row.text("newest"), row.text("retained")]).filter_map(Verifier::parse).collect())
+    }
+
+    async fn user_variables(&self, deadline: Duration) -> Result<Option<UserVariables>, EngineError> {
+        let call = Call::new("list user variables", deadline);
+        let sql = "SELECT t.processlist_id AS id, v.thread_id IS NOT NULL AS present, v.variable_name AS name \
+            FROM performance_schema.threads t LEFT JOIN performance_schema.user_variables_by_thread v ON v.thread_id = t.thread_id \
+            WHERE t.processlist_id IS NOT NULL";
+        let rows = self.lookups.lock(&call).await?.rows(&call, sql).await?;
+        let mut sessions = UserVariables::new();
+        for row in rows {
+            let Some(id) = row.number("id") else { continue };
+            sessions.entry(id).or_default().extend(row.flag("present").then(|| row.text("name").to_owned()));
+        }
+        Ok(Some(sessions))
+    }
+}

@@ -1,0 +1,25 @@
+//! Reads password verifiers for `regent proxy`.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use regent_proxyapi::{Method, UserVariables, Verifier};
+
+use super::Postgres;
+use super::session::{Call, despite_replay, literal};
+use crate::EngineError;
+use crate::traits::ProxyLookups;
+
+#[async_trait]
+impl ProxyLookups for Postgres {
+    async fn verifiers(&self, user: &str, _method: Method, deadline: Duration) -> Result<Vec<Verifier>, EngineError> {
+        let call = Call::new("look up an account", deadline);
+        let sql = &format!("SELECT rolpassword FROM pg_authid WHERE rolcanlogin AND rolname = {}", literal(user));
+        let rows = despite_replay(|| async move { self.lookups.lock(call).await?.rows(sql).await }).await?;
+        Ok(rows.iter().filter_map(|row| Verifier::parse(row.text("rolpassword"))).collect())
+    }
+
+    async fn user_variables(&self, _deadline: Duration) -> Result<Option<UserVariables>, EngineError> {
+        Ok(None)
+    }
+}

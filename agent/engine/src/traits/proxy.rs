@@ -1,0 +1,24 @@
+//! What `regent proxy` needs to know and cannot read with a client's privileges.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use regent_proxyapi::{Method, UserVariables, Verifier};
+
+use crate::EngineError;
+
+/// These calls share one connection, which nothing else uses. They work on a replica too.
+#[async_trait]
+pub trait ProxyLookups: Send + Sync {
+    /// The verifiers that a login of `user` by `method` may match.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`].
+    async fn verifiers(&self, user: &str, method: Method, deadline: Duration) -> Result<Vec<Verifier>, EngineError>;
+
+    /// The names of each session's user variables. `None` except on MySQL, where a session cannot list its own.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`].
+    async fn user_variables(&self, deadline: Duration) -> Result<Option<UserVariables>, EngineError>;
+}
