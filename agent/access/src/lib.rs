@@ -3,6 +3,7 @@
 //! The file has one line per token: `NAME ROLE SHA256`. It holds no secret. It is separate from `token_file`, because an older
 //! agent would accept such a line as an admin token.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
@@ -16,8 +17,8 @@ pub const CLIENT_ADDRESS: &str = "client_address";
 
 const NAME_MAX: usize = 64;
 
-/// What a caller may do. Each role includes the ones before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// What a caller may do. A role includes the lesser ones: `view < operate < admin`, and `proxy < admin`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Read everything, and change nothing.
@@ -26,6 +27,8 @@ pub enum Role {
     Operate,
     /// Make every change.
     Admin,
+    /// Make the requests of `regent proxy`, and no others.
+    Proxy,
 }
 
 /// An authenticated caller: the reply to `GET /whoami`.
@@ -63,11 +66,22 @@ impl Role {
     }
 }
 
+impl PartialOrd for Role {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        match (self, other) {
+            _ if self == other => Some(Ordering::Equal),
+            (Self::Admin, _) | (Self::Operate, Self::View) => Some(Ordering::Greater),
+            (_, Self::Admin) | (Self::View, Self::Operate) => Some(Ordering::Less),
+            _ => None,
+        }
+    }
+}
+
 impl Identity {
     /// Fails with the reason unless the caller has the role `needed`.
     pub fn require(&self, needed: Role) -> Result<(), String> {
         let Self { name, role } = self;
-        if *role < needed { Err(format!("{name} has the role {role}, and this request needs {needed}")) } else { Ok(()) }
+        if *role >= needed { Ok(()) } else { Err(format!("{name} has the role {role}, and this request needs {needed}")) }
     }
 }
 
@@ -131,8 +145,8 @@ impl FromStr for Role {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = [Self::View, Self::Operate, Self::Admin].into_iter().find(|role| role.to_string() == text);
-        found.ok_or_else(|| "the roles are view, operate and admin".to_owned())
+        let found = [Self::View, Self::Operate, Self::Admin, Self::Proxy].into_iter().find(|role| role.to_string() == text);
+        found.ok_or_else(|| "the roles are view, operate, admin and proxy".to_owned())
     }
 }
 

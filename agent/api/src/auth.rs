@@ -20,6 +20,7 @@ pub(crate) struct Peer {
     pub(crate) certificate: Option<String>,
     /// Others may read along: plain HTTP from another machine.
     pub(crate) exposed: bool,
+    pub(crate) tls: bool,
 }
 
 /// The rule for changes.
@@ -27,6 +28,7 @@ pub(crate) struct Peer {
 pub(crate) struct Guard {
     token_file: Option<PathBuf>,
     named_tokens_file: Option<PathBuf>,
+    proxy_token_file: Option<PathBuf>,
     token_needs_tls: bool,
     /// An exposed token was logged already.
     warned: AtomicBool,
@@ -40,7 +42,7 @@ pub(crate) type Denied = (StatusCode, String);
 impl Peer {
     /// Of a connection without TLS.
     pub(crate) fn plain(address: IpAddr) -> Self {
-        Self { address: Some(address), certificate: None, exposed: !address.to_canonical().is_loopback() }
+        Self { address: Some(address), certificate: None, exposed: !address.to_canonical().is_loopback(), tls: false }
     }
 }
 
@@ -53,8 +55,8 @@ impl Guard {
         Self { token_file, token_needs_tls, ..Self::default() }
     }
 
-    pub(crate) fn with_named_tokens(self, named_tokens_file: Option<PathBuf>) -> Self {
-        Self { named_tokens_file, ..self }
+    pub(crate) fn with_role_tokens(self, named_tokens_file: Option<PathBuf>, proxy_token_file: Option<PathBuf>) -> Self {
+        Self { named_tokens_file, proxy_token_file, ..self }
     }
 
     /// Finds out who the caller is. The files are read each time, so that a rotated or revoked token counts at once.
@@ -90,13 +92,16 @@ impl Guard {
 
     /// The shared token comes first, so that a damaged file of named tokens does not lock it out.
     async fn identify(&self, given: &str) -> Result<Option<Identity>, String> {
-        if let Some(file) = &self.token_file {
-            // All are compared, so that the time does not tell which one it is.
-            let fits =
-                read(file).await?.iter().fold(0, |fits, token| fits | token.as_bytes().ct_eq(given.as_bytes()).unwrap_u8());
-            if fits != 0 {
-                return Ok(Some(Identity { name: "shared token".to_owned(), role: Role::Admin }));
-            }
+        if let Some(file) = &self.token_file
+            && is_listed(file, given).await?
+        {
+            return Ok(Some(Identity { name: "shared token".to_owned(), role: Role::Admin }));
+        }
+        if let Some(file) = &self.proxy_token_file
+            && tokio::fs::try_exists(file).await.unwrap_or(true)
+            && is_listed(file, given).await?
+        {
+            return Ok(Some(Identity { name: "proxy token".to_owned(), role: Role::Proxy }));
         }
         let Some(file) = &self.named_tokens_file else { return Ok(None) };
         let text = tokio::fs::read_to_string(file).await.map_err(|error| error.to_string());
@@ -105,6 +110,11 @@ impl Guard {
             .map_err(|why| format!("cannot read the agent's named_tokens_file: {why}"))?;
         Ok(tokens.into_iter().find(|token| token.matches(given)).map(|token| token.identity))
     }
+}
+
+/// All lines are compared, so that the time does not tell which one matches.
+async fn is_listed(file: &Path, given: &str) -> Result<bool, String> {
+    Ok(read(file).await?.iter().fold(0, |fits, token| fits | token.as_bytes().ct_eq(given.as_bytes()).unwrap_u8()) != 0)
 }
 
 /// One on each line: while a token is changed, the old one is good beside the new one.
@@ -159,6 +169,16 @@ mod tests {
             }
         }
         assert_eq!(allowed, [true, false, true, true, false, true]);
+    }
+
+    #[tokio::test]
+    async fn a_proxy_token_counts_as_soon_as_its_file_exists() {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, token) = (directory.path().join("proxy-token"), "old-0123456789abcdef");
+        let guard = Guard::default().with_role_tokens(None, Some(file.clone()));
+        assert_eq!(guard.identify(token).await, Ok(None));
+        std::fs::write(file, format!("new-0123456789abcdef\n{token}\n")).unwrap();
+        assert_eq!(guard.identify(token).await.unwrap().unwrap().role, Role::Proxy);
     }
 
     #[tokio::test]

@@ -27,6 +27,7 @@ use crate::auth::Peer;
 use crate::certificates::Certificates;
 use crate::handler::{Handler, is_public};
 use crate::server::ApiOptions;
+use crate::slot::MovableSlot;
 
 /// First byte of a TLS connection: a record of the handshake.
 const TLS_BEGINS: u8 = 0x16;
@@ -81,6 +82,7 @@ impl Connection {
             _ = stopped.wait_for(|stop| *stop) => None,
             begun = begin(stream, Peer::plain(from), &options) => begun,
         };
+        let place = MovableSlot::new(from, place);
         match begun {
             Some((Transport::Plain(stream), peer)) => converse(stream, handler, (peer, None), place, &options, watcher).await,
             Some((Transport::Tls(stream), peer)) => {
@@ -105,7 +107,7 @@ async fn begin(stream: TcpStream, plain: Peer, options: &ApiOptions) -> Option<(
         return Some((Transport::Plain(stream), plain));
     };
     match timeout(options.handshake_timeout, TlsAcceptor::from(tls.config()).accept(stream).into_fallible()).await {
-        Ok(Ok(stream)) => Some((Transport::Tls(Box::new(stream)), Peer { exposed: false, ..plain })),
+        Ok(Ok(stream)) => Some((Transport::Tls(Box::new(stream)), Peer { exposed: false, tls: true, ..plain })),
         Ok(Err((error, stream))) => {
             tracing::debug!(%error, "TLS handshake failed");
             let _ = timeout(LINGER, linger(stream)).await;
@@ -128,7 +130,7 @@ async fn converse<S>(
     stream: S,
     handler: Arc<Handler>,
     (peer, shown): (Peer, Option<Arc<ClientCertificate>>),
-    place: Slot,
+    place: MovableSlot,
     options: &ApiOptions,
     watcher: Watcher,
 ) where
@@ -136,16 +138,17 @@ async fn converse<S>(
 {
     let place = Arc::new(place);
     let own = Arc::clone(&place);
-    let service = service_fn(move |request: Request<Incoming>| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(Arc::clone(&own));
         let is_private = !is_public(request.method(), request.uri().path());
         let valid = shown.as_ref().filter(|shown| is_private && shown.tls.may_change(&shown.chain));
         let peer = Peer { certificate: valid.map(|shown| shown.tls.holder(&shown.chain)), ..peer.clone() };
         let (handler, place) = (Arc::clone(&handler), Arc::clone(&own));
         async move {
-            place.stay();
+            place.current().stay();
             let reply = handler.answer(request, peer).await;
             // From here on it may be the client that takes its time.
-            place.rest();
+            place.current().rest();
             Ok::<_, Infallible>(reply)
         }
     });
@@ -156,7 +159,7 @@ async fn converse<S>(
         .serve_connection(TokioIo::new(stream), service);
     tokio::select! {
         biased;
-        () = place.sent_away() => tracing::debug!("Closed an API connection to admit a newer one"),
+        () = place.evicted() => tracing::debug!("Closed an API connection to admit a newer one"),
         ended = watcher.watch(served) => if let Err(error) = ended {
             tracing::debug!(%error, "API connection ended");
         }

@@ -1,12 +1,14 @@
 //! Routes, authorizes and answers one request.
 
 mod private;
+mod proxy;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::{Body, Bytes};
 use hyper::{Method, Request, StatusCode};
+pub(crate) use proxy::ProxyHandler;
 use regent_core::replies::ErrorReply;
 use regent_core::{EngineKind, Reason};
 use serde_json::{Value, json};
@@ -35,6 +37,7 @@ pub(crate) struct Handler {
     /// The agent.
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) diagnostics: Option<Arc<dyn Diagnostics>>,
+    pub(crate) proxies: Option<ProxyHandler>,
     /// Figures and their registry.
     pub(crate) metrics: Arc<Metrics>,
     /// The rule for changes.
@@ -105,6 +108,7 @@ impl Handler {
             | "/passwords"
             | "/cut"
             | "/notifications/test" => ("POST", &[Method::POST]),
+            path if proxy::PATHS.contains(&path) => ("POST", &[Method::POST]),
             path if path == "/whoami" || Topic::of(path, &query).is_some() => ("GET", &[Method::GET]),
             path if path.starts_with(MEMBER) => ("DELETE", &[Method::DELETE]),
             path if READABLE.contains(&path) => ("GET, HEAD", &[]),
@@ -201,6 +205,9 @@ impl Handler {
             return self.configure(body, method == Method::PATCH, dry_run).await;
         }
         match act::action(path, body, self.backend.as_ref(), query) {
+            Ok(Some(action @ Action::Switchover { dry_run: true, .. })) if query::flag(query, "proxies") => {
+                result_reply(self.dry_run_with_proxies(action).await)
+            }
             Ok(Some(action)) => self.run(action).await,
             Ok(None) => error_reply(StatusCode::NOT_FOUND, "no such action"),
             Err(error) => act_error(&error),

@@ -4,6 +4,7 @@
 //!   load balancers ── GET|HEAD|OPTIONS /primary /replica … ──► 200 or 503, from MemberView and ClusterView
 //!   regentctl      ── GET /cluster /history /config        ──► JSON
 //!                  ── POST /switchover … PATCH /config      ──► Backend::act    (certificate or bearer token)
+//!   regent proxy   ── POST /proxy/…                         ──► ProxyBackend    (the same, and only over TLS)
 //!   Prometheus     ── GET /metrics                          ──► text
 //! ```
 //!
@@ -23,11 +24,14 @@ mod health;
 mod lag;
 pub mod metrics;
 mod patroni;
+mod proxies;
 mod query;
 mod server;
+mod slot;
 
 pub use backend::{ActError, Action, Backend, Cut, Hidden, NewPassword, ServerFacts};
 pub use certificates::Certificates;
 pub use diagnostics::{Auditing, Diagnostics, Topic};
 pub use metrics::Metrics;
+pub use proxies::{ProxyBackend, ProxySessions};
 pub use server::{Api, ApiError, ApiOptions};

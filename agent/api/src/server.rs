@@ -21,7 +21,7 @@ use crate::backend::Backend;
 use crate::certificates::Certificates;
 use crate::connection::Connection;
 use crate::diagnostics::Auditing;
-use crate::handler::Handler;
+use crate::handler::{Handler, ProxyHandler};
 use crate::metrics::{Metrics, PortMetrics};
 
 /// Pause after a failed accept (no file descriptors left).
@@ -121,14 +121,17 @@ impl Api {
         metrics: Arc<Metrics>,
         auditing: Auditing,
     ) -> Result<Self, ApiError> {
-        let Auditing { named_tokens_file, diagnostics } = auditing;
+        let Auditing { named_tokens_file, diagnostics, proxy_token_file, proxies } = auditing;
         let failed = |source| ApiError::Listen { address: options.listen, source };
         let listener = listen(options.listen).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        let guard = Guard::new(options.token_file.clone(), options.token_needs_tls).with_named_tokens(named_tokens_file);
+        let guard =
+            Guard::new(options.token_file.clone(), options.token_needs_tls).with_role_tokens(named_tokens_file, proxy_token_file);
         let port = metrics.port.clone();
-        let handler = Arc::new(Handler { backend, diagnostics, metrics, guard, request_timeout: options.request_timeout });
         let (stop, stopped) = watch::channel(false);
+        let proxies = proxies.map(|backend| ProxyHandler::new(backend, stopped.clone()));
+        let handler =
+            Arc::new(Handler { backend, diagnostics, proxies, metrics, guard, request_timeout: options.request_timeout });
         tracing::info!(%address, tls = options.tls.is_some(), "API listens");
         let task = tokio::spawn(accept(listener, options, handler, port, stopped));
         Ok(Self { address, stop, task })

@@ -133,6 +133,9 @@ pub struct Config {
     /// The hint reported, along with the addresses tried, if no agent admits this member.
     #[serde(skip)]
     pub join_remedy: Option<String>,
+    /// The tokens with the role `proxy`, in a pod. The file need not exist.
+    #[serde(skip)]
+    pub proxy_token_file: Option<PathBuf>,
     /// The Kubernetes namespace, in a pod.
     #[serde(skip)]
     pub namespace: Option<String>,

@@ -12,6 +12,7 @@ mod handler;
 mod leadership;
 mod listener;
 mod outage;
+mod proxy_view;
 mod react;
 mod replicated_state;
 mod routing;
@@ -74,6 +75,7 @@ pub(crate) struct Runtime {
     /// Cancelled when the running operation's goal is given up.
     superseded: CancellationToken,
     routing: Routing,
+    proxy_view: proxy_view::ProxyView,
     router: regent_router::RouterHandle,
     probes: BTreeMap<String, ProbeView>,
     /// See [`regent_core::view::MemberView::held_ms`].
@@ -170,11 +172,13 @@ impl Runtime {
             self.exited.cancel();
             self.exited = CancellationToken::new();
         }
+        self.proxy_view.note_input(self.member.state(), &input);
         let before = self.member.begins();
         let outputs = self.member.step(clock::now(), input);
         let span = self.span.of(self.member.begins().or(before));
         let _in_it = span.enter();
         for output in outputs {
+            self.proxy_view.note_output(&output);
             self.act(output);
         }
     }

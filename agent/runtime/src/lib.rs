@@ -9,6 +9,7 @@ mod kubernetes;
 mod membership;
 mod notify;
 mod performance;
+mod proxies;
 mod security;
 mod server;
 mod shared;

@@ -18,6 +18,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use crate::data::{cdc, snapshot_barrier};
 use crate::event_loop::Event;
 use crate::frontend::conditions::Conditions;
+use crate::proxies::Proxies;
 use crate::security::{client_rules, password_recovery, passwords, replication_tls, user_accounts};
 use crate::server::verify;
 use crate::standby::logical;
@@ -98,6 +99,9 @@ pub(crate) struct Shared {
     /// The server for which the cluster stands by, or did.
     pub(crate) outside: Option<ExternalPrimary>,
     pub(crate) moving_in: logical::MigrationHandle,
+    pub(crate) proxies: Proxies,
+    /// How long the last demotion's preparation took, drain included. Zero without proxies.
+    pub(crate) prepared_in: watch::Sender<Duration>,
 }
 
 // === impl Shared ===

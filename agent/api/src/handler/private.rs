@@ -7,7 +7,7 @@ use regent_access::{Identity, Role};
 use regent_journal::{Reported, Request};
 use serde_json::{Value, json};
 
-use super::{Handler, result_reply};
+use super::{Handler, proxy, result_reply};
 use crate::auth::{Denied, Peer};
 use crate::body::{Reply, error_reply, read};
 use crate::diagnostics::{Diagnostics, Topic};
@@ -20,17 +20,26 @@ impl Handler {
         B: Body<Data = Bytes>,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        let (mut record, exposed) = (audit::begin(head, query, &peer), peer.exposed);
-        let caller = self.guard.check(peer, &head.headers).await;
+        let mut record = audit::begin(head, query, &peer);
+        let caller = self.guard.check(peer.clone(), &head.headers).await;
         if let Ok(caller) = &caller {
             audit::add_caller(&mut record, caller, query);
         }
-        let reply = match caller.and_then(|caller| authorize(caller, &head.method, path, query, exposed)) {
+        let reply = match caller.and_then(|caller| authorize(caller, &head.method, path, query, &peer)) {
             Err((status, why)) => error_reply(status, &why),
             Ok(caller) if head.method == Method::GET => return result_reply(self.read_private(&caller, path, query).await),
             Ok(_) => match read(body).await {
                 Err(reply) => *reply,
                 Ok(body) if path == "/journal" => return result_reply(self.record_reported(&record, &body)),
+                Ok(body) if proxy::PATHS.contains(&path) => {
+                    let reply = result_reply(self.answer_proxy(head, path, &body).await);
+                    // The other requests are frequent, and change nothing.
+                    if path != regent_proxyapi::CERTIFICATE || !reply.status().is_success() {
+                        return reply;
+                    }
+                    audit::add_parameters(&mut record, path, &body);
+                    reply
+                }
                 Ok(body) => {
                     audit::add_parameters(&mut record, path, &body);
                     // If the caller hangs up or the agent dies, this entry is all that remains.
@@ -67,7 +76,7 @@ impl Handler {
     }
 
     fn diagnostics(&self) -> Result<&dyn Diagnostics, ActError> {
-        self.diagnostics.as_deref().ok_or_else(|| ActError::Unavailable("this agent has not joined a cluster yet".to_owned()))
+        self.diagnostics.as_deref().ok_or_else(not_joined)
     }
 
     fn record(&self, request: Request) {
@@ -77,11 +86,47 @@ impl Handler {
     }
 }
 
-fn authorize(caller: Identity, method: &Method, path: &str, query: &Query, exposed: bool) -> Result<Identity, Denied> {
-    let needed = if method == Method::GET { Role::to_read(path) } else { Role::to_change(path, flag(query, "take_over")) };
+pub(super) fn not_joined() -> ActError {
+    ActError::Unavailable("this agent has not joined a cluster yet".to_owned())
+}
+
+fn authorize(caller: Identity, method: &Method, path: &str, query: &Query, peer: &Peer) -> Result<Identity, Denied> {
+    let needed = match path {
+        "/whoami" => return Ok(caller),
+        _ if proxy::PATHS.contains(&path) => Role::Proxy,
+        _ if method == Method::GET => Role::to_read(path),
+        _ => Role::to_change(path, flag(query, "take_over")),
+    };
     caller.require(needed).map_err(|why| (StatusCode::FORBIDDEN, why))?;
-    if path == "/passwords" && exposed {
+    if needed == Role::Proxy && !peer.tls {
+        return Err((StatusCode::FORBIDDEN, "a proxy's requests are accepted only over TLS: use https://".to_owned()));
+    }
+    if path == "/passwords" && peer.exposed {
         return Err((StatusCode::FORBIDDEN, "passwords are accepted only over TLS: use https://".to_owned()));
     }
     Ok(caller)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn allowed(method: &Method, path: &str, tls: bool) -> Vec<Role> {
+        let peer = Peer { tls, ..Peer::default() };
+        let may =
+            |role: &Role| authorize(Identity { name: String::new(), role: *role }, method, path, &Query::new(), &peer).is_ok();
+        [Role::View, Role::Operate, Role::Admin, Role::Proxy].into_iter().filter(may).collect()
+    }
+
+    #[test]
+    fn the_proxy_role_is_outside_the_order_of_the_others() {
+        for path in proxy::PATHS {
+            assert_eq!(allowed(&Method::POST, path, true), [Role::Admin, Role::Proxy]);
+            assert!(allowed(&Method::POST, path, false).is_empty());
+        }
+        assert_eq!(allowed(&Method::GET, "/whoami", true).len(), 4);
+        assert_eq!(allowed(&Method::GET, "/journal", true), [Role::View, Role::Operate, Role::Admin]);
+        assert_eq!(allowed(&Method::POST, "/switchover", true), [Role::Operate, Role::Admin]);
+        assert_eq!(allowed(&Method::POST, "/failover", true), [Role::Admin]);
+    }
 }

@@ -131,7 +131,7 @@ impl Routing {
 // === impl Runtime ===
 
 impl Runtime {
-    /// Tells the router what has changed.
+    /// Tells the router and the proxies what has changed.
     pub(crate) fn route(&mut self, now: Clocks) {
         self.routing.note_primary(now, Duration::from_millis(self.config.drain_ms));
         let state = self.member.state();
@@ -153,11 +153,13 @@ impl Runtime {
             replicas,
             refuse: routing.is_cut_off(now, state.settings.lease()),
         };
-        if self.routing.last.as_ref() != Some(&route) {
+        let changed = self.routing.last.as_ref() != Some(&route);
+        if changed {
             self.shared.cut_off.store(route.refuse, std::sync::atomic::Ordering::Relaxed);
             self.router.set(route.clone());
-            self.routing.last = Some(route);
+            self.routing.last = Some(route.clone());
         }
+        self.publish_view(now, &route, changed);
     }
 
     /// Whether clients may read from a replica, as far as this agent knows. A failover freezes replicas for a moment: who reads

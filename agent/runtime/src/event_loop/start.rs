@@ -26,6 +26,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::handler::Handler;
+use super::proxy_view::ProxyView;
 use super::routing::Routing;
 use super::span::FailoverSpan;
 use super::{Event, QUEUE, Runtime, listener, status};
@@ -43,6 +44,8 @@ use crate::kubernetes::KubernetesReporter;
 use crate::membership::joining::Membership;
 use crate::membership::leaving::Departure;
 use crate::membership::{joining, leaving, members, quorum_loss};
+use crate::proxies::Proxies;
+use crate::proxies::backend::AgentProxyBackend;
 use crate::security::password_recovery::PasswordRecovery;
 use crate::security::passwords::RotationStatus;
 use crate::security::{certificate, passwords, replication_tls};
@@ -121,7 +124,8 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
         let _traffic = traffic.enter();
         let certificates = ApiCertificates::of_member(place.tls.clone(), consensus.state());
         let diagnostics = AgentDiagnostics::start(&config, &shared, engine.as_deref(), &journal, traffic);
-        backend::serve(&config, certificates, backend, figures, Some(diagnostics))?
+        let proxies = Arc::new(AgentProxyBackend::new(Arc::clone(&shared), engine.clone()));
+        backend::serve(&config, certificates, backend, figures, Some(diagnostics), Some(proxies))?
     };
     certificate::keep(place.tls.clone());
     tokio::spawn(disk_reserve::keep(config.directory.clone()));
@@ -167,6 +171,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
         exited: CancellationToken::new(),
         superseded: CancellationToken::new(),
         routing: Routing::new(regent_node::clock::now()),
+        proxy_view: ProxyView::default(),
         router: router.handle(),
         probes: BTreeMap::new(),
         held_ms: None,
@@ -251,6 +256,8 @@ fn share(
         clients: crate::security::client_rules::RulesStatus::default(),
         changes: crate::data::cdc::CdcStatus::default(),
         outside: stands_by.and_then(|move_in| regent_node::external::ExternalPrimary::new(move_in, &config.directory)),
+        proxies: Proxies::new(place.id, config.engine),
+        prepared_in: watch::Sender::default(),
         moving_in: crate::standby::logical::MigrationHandle::default(),
     }
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use regent_api::{ActError, Action, Api, ApiOptions, Auditing, Backend, Diagnostics, Metrics, ServerFacts};
+use regent_api::{ActError, Action, Api, ApiOptions, Auditing, Backend, Diagnostics, Metrics, ProxyBackend, ServerFacts};
 use regent_consensus::ProposeError;
 use regent_core::backup::{BackupStatus, RestoreStatus};
 use regent_core::settings::Acknowledge;
@@ -61,6 +61,7 @@ pub(crate) fn serve(
     backend: Arc<dyn Backend>,
     metrics: Arc<Metrics>,
     diagnostics: Option<Arc<dyn Diagnostics>>,
+    proxies: Option<Arc<dyn ProxyBackend>>,
 ) -> anyhow::Result<Api> {
     let options = ApiOptions {
         tls: Some(Arc::new(certificates)),
@@ -68,7 +69,12 @@ pub(crate) fn serve(
         token_needs_tls: config.token_needs_tls,
         ..ApiOptions::new(SocketAddr::new(config.listen.host, config.listen.api))
     };
-    let auditing = Auditing { named_tokens_file: config.named_tokens_file.clone(), diagnostics };
+    let auditing = Auditing {
+        named_tokens_file: config.named_tokens_file.clone(),
+        diagnostics,
+        proxy_token_file: config.proxy_token_file.clone(),
+        proxies,
+    };
     Ok(Api::start_audited(options, backend, metrics, auditing)?)
 }
 

@@ -138,7 +138,7 @@ async fn join(config: &Arc<Config>, directory: u64, figures: &Arc<Metrics>, logs
         if api.is_none() {
             let backend = Arc::clone(&newcomer) as Arc<dyn Backend>;
             let certificates = ApiCertificates::new(asker.tls.clone());
-            api = Some(backend::serve(config, certificates, backend, Arc::clone(figures), None)?);
+            api = Some(backend::serve(config, certificates, backend, Arc::clone(figures), None, None)?);
         }
         if said.as_ref().is_none_or(|(words, at)| *words != waits || at.elapsed() > SAY_AGAIN) {
             tracing::info!(waits, "Waiting for admission to the cluster");

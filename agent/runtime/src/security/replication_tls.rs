@@ -24,6 +24,7 @@ use regent_engine::traits::DatabaseEngine;
 use regent_engine::{Authority, Certificate, DatabaseCa, EngineError, Fault, Shown};
 use regent_node::config::Config;
 use regent_node::external::split_address;
+use regent_proxyapi::Trust;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -64,6 +65,7 @@ pub(crate) struct TlsStatus {
     warnings: RwLock<Vec<String>>,
     /// An older agent comes next.
     left_open: AtomicBool,
+    changed: AtomicBool,
 }
 
 /// Makes the certificates of the own server.
@@ -111,6 +113,7 @@ impl TlsStatus {
     fn learn(&self, member: MemberId, told: Option<&ServerTls>) {
         if let Some(told) = told.filter(|told| told.known) {
             self.others.write().unwrap_or_else(PoisonError::into_inner).insert(member, told.clone());
+            self.changed.store(true, Ordering::Release);
         }
     }
 
@@ -121,6 +124,12 @@ impl TlsStatus {
 
     fn tell(&self, own: ServerTls) {
         *self.own.write().unwrap_or_else(PoisonError::into_inner) = own;
+        self.changed.store(true, Ordering::Release);
+    }
+
+    /// Whether a server's certificate may have changed since the last call.
+    pub(crate) fn take_changed(&self) -> bool {
+        self.changed.swap(false, Ordering::Acquire)
     }
 
     fn warn(&self, warnings: Vec<String>) {
@@ -180,6 +189,17 @@ async fn look_up(host: &str) -> Option<Vec<String>> {
 // === impl Shared ===
 
 impl Shared {
+    /// How a proxy verifies the server of `member`. Not by the database CA, which also vouches for proxies.
+    pub(crate) fn trust(&self, member: MemberId) -> Option<Trust> {
+        let other = || self.wire.others.read().unwrap_or_else(PoisonError::into_inner).get(&member).cloned();
+        let tls = if member == self.me { *self.wire.view().filter(|own| own.known)? } else { other()? };
+        Some(match (tls.anchors.is_empty(), tls.pin.is_empty()) {
+            (false, _) => Trust::Ca(tls.anchors),
+            (true, false) => Trust::Certificate(tls.pin),
+            (true, true) => Trust::NoTls,
+        })
+    }
+
     /// By what the servers of all members are verified, as far as it is known here: another site asks for it.
     pub(crate) fn servers(&self) -> BTreeMap<String, ServerTls> {
         let mut known = self.wire.others.read().unwrap_or_else(PoisonError::into_inner).clone();

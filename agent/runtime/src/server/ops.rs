@@ -86,7 +86,7 @@ impl Operator {
                 followed.map_err(|error| self.or_kept(primary, error))
             }
             Op::Promote { required_acks, timeline } => self.promote(required_acks, timeline).await,
-            Op::PrepareStop => self.engine.prepare_stop(DEMOTE).await.map(|()| OpOutcome::Done),
+            Op::PrepareStop => self.prepare_stop().await,
             Op::Demote => self.demote().await,
             Op::SoftFence => self.soft_fence().await,
             Op::Stop => self.settle_and_stop().await,

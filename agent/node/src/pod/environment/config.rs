@@ -104,6 +104,7 @@ impl Environment {
             tls: TlsFiles::Authority { ca: secret("ca.crt"), ca_key: secret("ca.key") },
             token_file: Some(secret("token")),
             named_tokens_file: None,
+            proxy_token_file: Some(secret("proxy-token")),
             notifications: self.notifications.clone(),
             performance: self.performance,
             namespace: Some(self.pod.namespace.clone()),

@@ -3,23 +3,41 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use regent_core::EngineKind;
 use regent_core::member::OpOutcome;
 use regent_core::settings::Acknowledge;
 use regent_engine::{Demoted, EngineError};
+use regent_proxyapi::DRAIN_BUDGET;
 use regent_supervisor::protocol::{Ask, Done};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{DEMOTE, Operator, SHORT};
 use crate::shared::Shared;
 
 /// While a server stops, the agent's own connections are ended this often.
 const DISCONNECT_EACH: Duration = Duration::from_millis(200);
+/// The coordinator turns a switchover into a failover after 5 s. A refusal must reach it before that.
+const REFUSE_WITHIN: Duration = Duration::from_millis(4500);
+/// MySQL waits at least a second for locks. A demotion that misses its deadline ends with a killed server.
+const DEMOTE_MIN: Duration = Duration::from_secs(2);
 
 // === impl Operator ===
 
 impl Operator {
+    /// No fence waits for the drain: the member kills the server without waiting for an operation, and the exit cancels this one.
+    pub(super) async fn prepare_stop(&self) -> Result<OpOutcome, EngineError> {
+        let began = Instant::now();
+        // The demotion follows even if this fails.
+        let prepared = self.engine.prepare_stop(DEMOTE).await;
+        let has_proxies = self.shared.proxies.drain(drain_budget(began.elapsed())).await;
+        self.shared.prepared_in.send_replace(if has_proxies { began.elapsed() } else { Duration::ZERO });
+        prepared.map(|()| OpOutcome::Done)
+    }
+
     pub(super) async fn demote(&self) -> Result<OpOutcome, EngineError> {
-        match self.engine.demote(DEMOTE).await? {
+        let waits_for_locks = self.engine.kind() != EngineKind::Postgres;
+        let deadline = if waits_for_locks { demotion_deadline(*self.shared.prepared_in.borrow()) } else { DEMOTE };
+        match self.engine.demote(deadline).await? {
             Demoted::Fenced(position) => Ok(OpOutcome::Final { position: Some(position), stopped: false }),
             Demoted::StopIt => {
                 let host = self.shared.host();
@@ -88,6 +106,31 @@ pub(crate) async fn kill(shared: &Shared) -> Option<bool> {
     None
 }
 
+/// Half of what the checkpoint has left. The rest is for the demotion and for the target to catch up.
+fn drain_budget(spent: Duration) -> Duration {
+    DRAIN_BUDGET.min(DEMOTE.saturating_sub(spent) / 2)
+}
+
+/// In whole seconds like MySQL's lock wait, so that a full second remains after that wait.
+fn demotion_deadline(spent: Duration) -> Duration {
+    Duration::from_secs(REFUSE_WITHIN.saturating_sub(spent).as_secs()).clamp(DEMOTE_MIN, DEMOTE)
+}
+
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mysql_refuses_in_time_after_a_slow_preparation_and_a_full_drain() {
+        assert_eq!((drain_budget(Duration::ZERO), demotion_deadline(Duration::ZERO)), (DRAIN_BUDGET, DEMOTE));
+        for preparation in (0..=3000).step_by(100).map(Duration::from_millis) {
+            let spent = preparation + drain_budget(preparation);
+            let lock_wait = demotion_deadline(spent) - Duration::from_secs(1);
+            assert!(spent + lock_wait <= REFUSE_WITHIN, "{preparation:?}");
+        }
+    }
 }

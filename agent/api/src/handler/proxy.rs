@@ -1,0 +1,75 @@
+//! Answers the requests of an authorized `regent proxy`.
+
+use std::sync::Arc;
+
+use hyper::http::request::Parts;
+use regent_connlimit::{Limiter, Limits, Yields};
+use regent_proxyapi::{CERTIFICATE, LOGIN, REPORT, USER_VARIABLES, WATCH};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use super::Handler;
+use super::private::not_joined;
+use crate::slot::MovableSlot;
+use crate::{ActError, Action, ProxyBackend};
+
+pub(super) const PATHS: [&str; 5] = [WATCH, REPORT, LOGIN, USER_VARIABLES, CERTIFICATE];
+/// Of all proxies together. They may share one address behind NAT.
+const CONNECTIONS_MAX: usize = 4096;
+
+pub(crate) struct ProxyHandler {
+    backend: Arc<dyn ProxyBackend>,
+    connections: Arc<Limiter>,
+    stopped: watch::Receiver<bool>,
+}
+
+impl ProxyHandler {
+    pub(crate) fn new(backend: Arc<dyn ProxyBackend>, stopped: watch::Receiver<bool>) -> Self {
+        let connections = Limiter::new(Limits { all: CONNECTIONS_MAX, each: CONNECTIONS_MAX, yields: Yields::Oldest });
+        Self { backend, connections, stopped }
+    }
+
+    async fn dispatch(&self, path: &str, body: &[u8]) -> Result<Value, ActError> {
+        Ok(match path {
+            WATCH => json!(self.backend.watch(parse(body)?).await?),
+            LOGIN => json!(self.backend.login(parse(body)?).await?),
+            USER_VARIABLES => json!(self.backend.user_variables().await?),
+            CERTIFICATE => json!(self.backend.certificate(parse(body)?).await?),
+            _ => {
+                self.backend.report(parse(body)?);
+                Value::Null
+            }
+        })
+    }
+}
+
+impl Handler {
+    pub(super) async fn answer_proxy(&self, head: &Parts, path: &str, body: &[u8]) -> Result<Value, ActError> {
+        let proxies = self.proxies.as_ref().ok_or_else(not_joined)?;
+        if head.extensions.get::<Arc<MovableSlot>>().is_some_and(|slot| !slot.move_to(&proxies.connections)) {
+            return Err(ActError::Unavailable(format!("this agent is busy with {CONNECTIONS_MAX} requests of proxies")));
+        }
+        let mut stopped = proxies.stopped.clone();
+        tokio::select! {
+            biased;
+            result = proxies.dispatch(path, body) => result,
+            _ = stopped.wait_for(|stop| *stop) => Err(ActError::Unavailable("this agent is shutting down".to_owned())),
+        }
+    }
+
+    /// Proxies are surveyed only after the checks have passed, so a caller's retries cost their sessions nothing.
+    pub(super) async fn dry_run_with_proxies(&self, action: Action) -> Result<Value, ActError> {
+        let mut plan = self.backend.act(action).await?;
+        let Some(proxies) = &self.proxies else { return Ok(plan) };
+        let surveyed = proxies.backend.survey().await;
+        if !surveyed.is_empty() {
+            plan["proxies"] = json!(surveyed);
+        }
+        Ok(plan)
+    }
+}
+
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ActError> {
+    serde_json::from_slice(body).map_err(|error| ActError::Invalid(error.to_string()))
+}

@@ -1,0 +1,46 @@
+//! A connection's slot. An authenticated proxy moves to a separate limit, so that long polls cannot crowd out health checks.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use regent_connlimit::{Limiter, Slot};
+use tokio::sync::watch;
+
+pub(crate) struct MovableSlot {
+    from: IpAddr,
+    slot: watch::Sender<Arc<Slot>>,
+    moved: AtomicBool,
+}
+
+impl MovableSlot {
+    pub(crate) fn new(from: IpAddr, slot: Slot) -> Self {
+        Self { from, slot: watch::Sender::new(Arc::new(slot)), moved: AtomicBool::new(false) }
+    }
+
+    pub(crate) fn current(&self) -> Arc<Slot> {
+        Arc::clone(&self.slot.borrow())
+    }
+
+    /// Exchanges the first slot for an active one of `limiter`. Returns false if that is full.
+    pub(crate) fn move_to(&self, limiter: &Arc<Limiter>) -> bool {
+        if !self.moved.load(Ordering::Relaxed) {
+            let Some(slot) = limiter.enter(self.from).filter(Slot::keep) else { return false };
+            self.slot.send_replace(Arc::new(slot));
+            self.moved.store(true, Ordering::Relaxed);
+        }
+        true
+    }
+
+    /// Returns when the connection must close.
+    pub(crate) async fn evicted(&self) {
+        let mut moves = self.slot.subscribe();
+        loop {
+            let slot = self.current();
+            tokio::select! {
+                () = slot.sent_away() => return,
+                _ = moves.changed() => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Publishes the router's route to proxies, with what else they need to move sessions.
+
+use regent_core::member::{Input, Op, Output};
+use regent_core::message::{Notice, NoticeKind, Order};
+use regent_core::{Clocks, ClusterState};
+use regent_proxyapi::Primary;
+use regent_router::Route;
+
+use super::Runtime;
+use crate::proxies::lossless::Lossless;
+
+/// What the view needs besides the route.
+#[derive(Debug, Default)]
+pub(super) struct ProxyView {
+    lossless: Lossless,
+    /// A demotion or its preparation is running. One step of the member ends the preparation and starts the demotion.
+    demoting: bool,
+    state_changed: bool,
+}
+
+impl ProxyView {
+    /// Call it before the member, which has `state`, takes `input`.
+    pub(super) fn note_input(&mut self, state: &ClusterState, input: &Input) {
+        match input {
+            Input::State(next) => {
+                self.lossless.advance(state, next);
+                self.state_changed = true;
+            }
+            Input::Order { order: Order::Freeze { epoch, reach: Some(position), .. }, .. } => {
+                self.lossless.demoted(*epoch, position)
+            }
+            Input::OpDone { .. } => self.demoting = false,
+            _ => {}
+        }
+    }
+
+    pub(super) fn note_output(&mut self, output: &Output) {
+        match output {
+            Output::Op { op: Op::PrepareStop | Op::Demote, .. } => self.demoting = true,
+            Output::Notice(Notice { epoch, what: NoticeKind::Vacated { position: Some(position), .. }, .. }) => {
+                self.lossless.demoted(*epoch, position);
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Runtime {
+    pub(super) fn publish_view(&mut self, now: Clocks, route: &Route, route_changed: bool) {
+        let (shared, state) = (&self.shared, self.member.state());
+        let resumed = shared.proxies.is_draining() && !self.proxy_view.demoting && self.member.may_write(now);
+        let (state_changed, trust_changed) = (std::mem::take(&mut self.proxy_view.state_changed), shared.wire.take_changed());
+        if !(route_changed || resumed || state_changed || trust_changed) {
+            return;
+        }
+        let primary = route.primary.clone().filter(|(member, _)| !member.is_outside());
+        let primary =
+            primary.map(|(member, address)| Primary { member, address, writable: route.writable, trust: shared.trust(member) });
+        shared.proxies.publish(|view| {
+            if resumed || view.epoch != route.token.epoch {
+                view.drain = None;
+            }
+            view.agents = state.members.values().map(|info| info.api_address.clone()).filter(|api| !api.is_empty()).collect();
+            view.generation = route.token.generation;
+            view.epoch = route.token.epoch;
+            view.primary = primary;
+            view.cut_off = route.refuse;
+            // The primary's announcement can arrive before the state.
+            view.lossless_since = self.proxy_view.lossless.since(state, shared.me).filter(|_| state.epoch == view.epoch);
+        });
+    }
+}

@@ -1,0 +1,114 @@
+//! Answers proxies. It runs on the API's threads, so logins never delay a lease renewal.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use regent_api::{ActError, ProxyBackend, ProxySessions};
+use regent_engine::traits::DatabaseEngine;
+use regent_engine::{Authority, DatabaseCa};
+use regent_node::state::database_ca;
+use regent_proxyapi::{Certificate, CertificateRequest, Login, Report, UserVariables, Verifier, View, Watch};
+use rustls::pki_types::ServerName;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::shared::Shared;
+
+/// Includes the wait for earlier lookups.
+const LOOKUP_DEADLINE: Duration = Duration::from_secs(2);
+const LOOKUPS_MAX: usize = 1024;
+const HOSTS_MAX: usize = 64;
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
+
+pub(crate) struct AgentProxyBackend {
+    shared: Arc<Shared>,
+    engine: Option<Arc<dyn DatabaseEngine>>,
+    lookups: Semaphore,
+}
+
+impl AgentProxyBackend {
+    pub(crate) fn new(shared: Arc<Shared>, engine: Option<Arc<dyn DatabaseEngine>>) -> Self {
+        Self { shared, engine, lookups: Semaphore::new(LOOKUPS_MAX) }
+    }
+
+    fn begin_lookup(&self) -> Result<(&dyn DatabaseEngine, SemaphorePermit<'_>), ActError> {
+        let engine = self.engine.as_deref().filter(|_| self.shared.server_up.load(Ordering::Relaxed));
+        let engine = engine.ok_or_else(|| unavailable("no database server runs on this member"))?;
+        Ok((engine, self.lookups.try_acquire().map_err(|_| unavailable("too many lookups wait for this member's server"))?))
+    }
+}
+
+#[async_trait]
+impl ProxyBackend for AgentProxyBackend {
+    async fn watch(&self, watch: Watch) -> Result<View, ActError> {
+        self.shared.proxies.watch(watch).await
+    }
+
+    fn report(&self, report: Report) {
+        self.shared.proxies.report(report);
+    }
+
+    async fn login(&self, login: Login) -> Result<Option<Verifier>, ActError> {
+        if !is_user_account(&login.user) {
+            return Ok(None);
+        }
+        let (engine, _permit) = self.begin_lookup()?;
+        let verifiers = engine.verifiers(&login.user, login.proof.method, LOOKUP_DEADLINE).await.map_err(unavailable)?;
+        Ok(verifiers.into_iter().find(|verifier| verifier.recover_key(&login.proof).is_some()))
+    }
+
+    async fn user_variables(&self) -> Result<UserVariables, ActError> {
+        let (engine, _permit) = self.begin_lookup()?;
+        let variables = engine.user_variables(LOOKUP_DEADLINE).await.map_err(unavailable)?;
+        variables.ok_or_else(|| ActError::Invalid("the agent lists user variables only on MySQL".to_owned()))
+    }
+
+    async fn certificate(&self, request: CertificateRequest) -> Result<Certificate, ActError> {
+        check_hosts(&request.hosts).map_err(ActError::Invalid)?;
+        let failed = |error: io::Error| unavailable(format!("cannot issue a certificate: {error}"));
+        let ca = database_ca::load(&self.shared.home).await.map_err(failed)?;
+        issue(&ca.ok_or_else(|| unavailable("this member does not have the database CA"))?, &request.hosts).map_err(failed)
+    }
+
+    async fn survey(&self) -> Vec<ProxySessions> {
+        self.shared.proxies.survey().await
+    }
+}
+
+/// The member's own CA must not sign it, because replicas would then accept the proxy as this member.
+fn issue(ca: &DatabaseCa, hosts: &[String]) -> io::Result<Certificate> {
+    let issued = ca.endorse(Authority::fleeting()?.issue(hosts, CERTIFICATE_LIFETIME)?)?;
+    Ok(Certificate { key: issued.key.reveal().to_owned(), chain: issued.chain })
+}
+
+fn is_user_account(name: &str) -> bool {
+    name != "regent" && !name.starts_with("regent_") && !name.contains('\0')
+}
+
+fn check_hosts(hosts: &[String]) -> Result<(), String> {
+    if hosts.is_empty() || hosts.len() > HOSTS_MAX {
+        return Err(format!("a certificate names 1 to {HOSTS_MAX} hosts"));
+    }
+    let invalid = hosts.iter().find(|host| ServerName::try_from(host.as_str()).is_err());
+    invalid.map_or(Ok(()), |host| Err(format!("{host:?} is not a host name or IP address")))
+}
+
+fn unavailable(why: impl ToString) -> ActError {
+    ActError::Unavailable(why.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn regents_accounts_and_invalid_hosts_are_refused() {
+        assert!(["app", "o'brien", "regents"].into_iter().all(is_user_account));
+        assert!(!["regent", "regent_m1", "regent_clone", "regent\0"].into_iter().any(is_user_account));
+        let is_valid = |host: &str| check_hosts(&[host.to_owned()]).is_ok();
+        assert!(["localhost", "db.shop.svc", "10.0.0.1", "::1"].into_iter().all(is_valid));
+        assert!(!["", "*.svc", "a b", "db:5432"].into_iter().any(is_valid));
+    }
+}

@@ -1,0 +1,96 @@
+//! Decides which changes of primary kept every acknowledged commit. A change without proof counts as lossy.
+//!
+//! The history is not enough. It lacks the sync mode, and says `switchover` even if the old primary crashed halfway. So each
+//! change is judged when it is applied, from the states before and after it and the old primary's final position.
+
+use regent_core::state::{AppointReason, SyncMode};
+use regent_core::{ClusterState, Epoch, MemberId, Position};
+
+#[derive(Debug, Default)]
+pub(crate) struct Lossless {
+    since: Epoch,
+    final_position: Option<(Epoch, Position)>,
+}
+
+impl Lossless {
+    /// The primary of `epoch` was demoted at `position`.
+    pub(crate) fn demoted(&mut self, epoch: Epoch, position: &Position) {
+        if self.final_position.as_ref().is_none_or(|(known, _)| *known < epoch) {
+            self.final_position = Some((epoch, position.clone()));
+        }
+    }
+
+    pub(crate) fn advance(&mut self, before: &ClusterState, after: &ClusterState) {
+        if after.epoch > before.epoch && !self.is_lossless(before, after) {
+            self.since = after.epoch;
+        }
+    }
+
+    /// See [`regent_proxyapi::View::lossless_since`]. Only the primary's agent calls its epoch lossy. Another one may merely have
+    /// missed the proof.
+    pub(crate) fn since(&self, state: &ClusterState, me: MemberId) -> Option<Epoch> {
+        (self.since < state.epoch || state.names(me, state.epoch)).then_some(self.since)
+    }
+
+    fn is_lossless(&self, before: &ClusterState, after: &ClusterState) -> bool {
+        let is_next = after.epoch == before.epoch.next() && !before.stands_by() && !after.stands_by();
+        let same_data = before.created == after.created && before.life == after.life;
+        let is_checked = after
+            .newest_appointment()
+            .is_some_and(|entry| !matches!(entry.reason, AppointReason::Bootstrap | AppointReason::Forced));
+        // The promotion takes one version. Two more could hide a change to another mode and back.
+        let was_sync =
+            [before.sync.mode, after.sync.mode] == [SyncMode::Sync; 2] && after.sync.version <= before.sync.version + 2;
+        let began_at = after.primary.as_ref().and_then(|primary| primary.began_at.as_ref());
+        let ended_at = self.final_position.as_ref().filter(|(epoch, _)| *epoch == before.epoch);
+        let caught_up = began_at.zip(ended_at).is_some_and(|(began_at, (_, ended_at))| began_at.contains(ended_at));
+        is_next && same_data && is_checked && (was_sync || caught_up)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use AppointReason::{Crash, Forced, Restart, Switchover};
+    use regent_core::state::{HistoryEntry, Outcome, Phase, Primary};
+
+    use super::*;
+
+    const PRIMARY: MemberId = MemberId(1);
+
+    fn position(transactions: u64) -> Position {
+        Position::Mysql(format!("3e11fa47-71ca-11e1-9e33-c80aa9429562:1-{transactions}").parse().unwrap())
+    }
+
+    /// The primary began with 10 transactions.
+    fn state(epoch: u64, mode: SyncMode, reason: AppointReason) -> ClusterState {
+        let (epoch, member, phase, outcome, began_at) =
+            (Epoch(epoch), PRIMARY, Phase::Serving, Outcome::Served, Some(position(10)));
+        let (origin, alone, longest_lease_ms, handed_over, former, at_ms, phases_ms, lost, why, in_vain) = Default::default();
+        let primary = Some(Primary { member, epoch, phase, origin, alone, longest_lease_ms, began_at, handed_over });
+        let mut state = ClusterState { epoch, primary, ..ClusterState::default() };
+        state.history.push_back(HistoryEntry { epoch, member, former, reason, at_ms, outcome, phases_ms, lost, why, in_vain });
+        state.sync.mode = mode;
+        state
+    }
+
+    #[test]
+    fn a_change_is_lossless_only_with_proof() {
+        let cases = [
+            (state(3, SyncMode::Sync, Crash), None, 1),
+            (state(3, SyncMode::Async, Switchover), Some(10), 1),
+            (state(3, SyncMode::Degraded, Restart), Some(10), 1),
+            (state(3, SyncMode::Async, Switchover), Some(11), 3),
+            (state(3, SyncMode::Async, Switchover), None, 3),
+            (state(3, SyncMode::Degraded, Restart), None, 3),
+            (state(3, SyncMode::Sync, Forced), None, 3),
+            (state(4, SyncMode::Sync, Switchover), Some(10), 4),
+            (ClusterState { life: 1, ..state(3, SyncMode::Async, Restart) }, Some(10), 3),
+        ];
+        for (case, (after, ended_at, since)) in cases.into_iter().enumerate() {
+            let mut lossless = Lossless { since: Epoch(1), final_position: ended_at.map(|at| (Epoch(2), position(at))) };
+            lossless.advance(&state(2, after.sync.mode, Switchover), &after);
+            assert_eq!(lossless.since(&after, PRIMARY), Some(Epoch(since)), "case {case}");
+            assert_eq!(lossless.since(&after, MemberId(2)), (since == 1).then_some(Epoch(1)), "case {case}");
+        }
+    }
+}
