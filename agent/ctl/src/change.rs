@@ -26,7 +26,9 @@ const LOOK: Duration = Duration::from_millis(100);
 
 /// Planned change of primary.
 pub(crate) async fn switchover(client: &Client, change: &Change, output: Output) -> Result<(), Failure> {
-    appoint(client, ("switchover", "/switchover"), change, &hand_over(change, change.dry_run), output).await
+    // Older agents ignore an unknown parameter, but refuse an unknown field.
+    let path = if change.dry_run { "/switchover?proxies" } else { "/switchover" };
+    appoint(client, ("switchover", path), change, &hand_over(change, change.dry_run), output).await
 }
 
 fn hand_over(change: &Change, dry_run: bool) -> Value {
@@ -192,7 +194,8 @@ async fn appoint(
     let before = client.cluster().await?;
     if change.dry_run {
         let plan = send_when_ready(client, (what, path), body, &before, change.wait).await?;
-        return crate::print(output, &plan, || plan["message"].as_str().map_or_else(|| plan.to_string(), str::to_owned));
+        let message = plan["message"].as_str().map_or_else(|| plan.to_string(), str::to_owned);
+        return crate::print(output, &plan, || format!("{message}{}", crate::proxies::describe(&plan)));
     }
     let from = before.primary.map_or_else(|| "nobody".to_owned(), |primary| name(&before, primary));
     let to = change.to.as_deref().unwrap_or("the best candidate");

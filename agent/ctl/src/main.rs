@@ -21,6 +21,7 @@ mod member;
 mod notifications;
 mod passwords;
 mod plugin;
+mod proxies;
 mod restore;
 mod secret;
 mod settings;

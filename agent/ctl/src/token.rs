@@ -21,7 +21,7 @@ pub(crate) enum TokenCommand {
     Create {
         /// Show this name in the audit log.
         name: String,
-        /// Grant this role: view, operate or admin.
+        /// Grant this role: view, operate, admin or proxy.
         #[arg(long, default_value = "view")]
         role: Role,
         #[command(flatten)]

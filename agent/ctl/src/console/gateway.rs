@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hyper::{Method, StatusCode};
-use regent_access::Identity;
+use regent_access::{Identity, Role};
 use regent_core::view::ClusterView;
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -42,7 +42,7 @@ impl Gateway {
         let mut failure = Failure::Unreachable("the cluster has no members yet".to_owned());
         while let Some(reply) = replies.next().await {
             match reply {
-                Ok(identity) => return Ok(identity),
+                Ok(identity) => return identity.require(Role::View).map(|()| identity).map_err(Failure::Denied),
                 Err(other) if !matches!(failure, Failure::Denied(_)) => failure = other,
                 Err(_) => {}
             }

@@ -1,0 +1,51 @@
+//! The proxies in a switchover's dry run, and the sessions that they would close.
+
+use serde_json::Value;
+
+use crate::tables;
+
+/// The lines that follow the dry run's message. Empty without proxies.
+pub(crate) fn describe(plan: &Value) -> String {
+    plan["proxies"].as_array().into_iter().flatten().map(describe_proxy).collect()
+}
+
+fn describe_proxy(proxy: &Value) -> String {
+    let [name, sessions, unmovable] = ["name", "sessions", "unmovable"].map(|field| text(&proxy[field]));
+    if proxy["answered"] != true {
+        return format!("\nproxy {name}: did not answer, so its sessions may be closed");
+    }
+    let plural = if sessions == "1" { "" } else { "s" };
+    let mut lines = format!("\nproxy {name}: {sessions} session{plural}, {unmovable} cannot move");
+    let row = |session: &Value| ["id", "user", "client", "reason", "detail"].map(|field| text(&session[field]));
+    let rows: Vec<_> = proxy["listed"].as_array().into_iter().flatten().map(row).collect();
+    if !rows.is_empty() {
+        lines += &format!("\n{}", tables::plain(["SESSION", "USER", "CLIENT", "REASON", "DETAIL"], &rows));
+    }
+    match proxy["unmovable"].as_u64().unwrap_or(0).saturating_sub(rows.len() as u64) {
+        0 => lines,
+        more => format!("{lines}\n and {more} more"),
+    }
+}
+
+/// Proxies and their clients choose this text, so it must not drive the terminal.
+fn text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), |text| text.replace(char::is_control, " "))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn proxies_are_listed_without_control_characters() {
+        assert_eq!(describe(&json!({ "dry_run": true })), "");
+        let session = json!({ "id": 41, "user": "a\u{1b}[2J", "client": "10.0.0.7:1", "reason": "lock", "detail": "" });
+        let web = json!({ "name": "web", "answered": true, "sessions": 9, "unmovable": 3, "listed": [session] });
+        let shown = describe(&json!({ "proxies": [web, { "name": "a\nb", "answered": false }] }));
+        for part in ["proxy web: 9 sessions, 3 cannot move", "a [2J", "and 2 more", "proxy a b: did not answer"] {
+            assert!(shown.contains(part), "{shown}");
+        }
+    }
+}
