@@ -28,7 +28,7 @@ MAIN := demo up down build image check test test-all scenarios scenario bench he
 # Every integration test but those of single engines, which start a hundred clusters.
 QUICK_TESTS := $(filter-out mysql mariadb postgres,$(sort $(basename $(notdir \
 	$(patsubst %/main.rs,%,$(wildcard $(foreach dir,* */*,$(dir)/tests/*.rs $(dir)/tests/*/main.rs)))))))
-SHELLCHECKED := benches/sampler.sh charts/tests/cluster/console.sh agent/console/build.sh .ci/cache .ci/run .ci/seed $(addprefix chaos/,console/prepare.sh data/run.sh manual/machines.sh manual/run.sh pods/keycloak.sh pods/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
+SHELLCHECKED := benches/sampler.sh charts/tests/cluster/console.sh agent/console/build.sh .ci/cache .ci/run .ci/seed $(addprefix chaos/,console/prepare.sh data/run.sh manual/machines.sh manual/run.sh pods/keycloak.sh pods/run.sh proxy/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
@@ -95,6 +95,24 @@ apps-demo: build ## test connection pools with ROUNDS=1 of switchover, crash, fr
 
 kube-apps-demo: build ## run apps-demo through the primary Service on Kubernetes (root)
 	@chaos/kube/demo.sh --apps --name $(KUBE) $(APPS_OPTIONS)
+
+.PHONY: maintenance-demo kube-maintenance-demo proxy-drivers proxy-bench
+# REGENT_BIN=path/regent uses those binaries, and builds nothing.
+PROXY_SUITE = REGENT_BIN='$(or $(REGENT_BIN),target/release/regent)' ROUNDS=$(ROUNDS) REPORT='$(REPORT)' chaos/proxy/run.sh $(ENGINE) -s
+PROXY_BUILD = $(if $(REGENT_BIN),,build)
+
+maintenance-demo: ROUNDS = 100
+maintenance-demo: $(PROXY_BUILD) ## show 0 application errors through `regent proxy` in ROUNDS=100 switchovers and a rolling restart (root)
+	@$(PROXY_SUITE) test_maintenance.py $(ARGS)
+
+kube-maintenance-demo: ## show 0 application errors through a Database's proxy in a resize and a node drain (root)
+	@chaos/pods/run.sh test_maintenance.py --engine $(ENGINE) $(ARGS)
+
+proxy-drivers: $(PROXY_BUILD) ## run the test suite of psycopg or PyMySQL directly and through `regent proxy`, and compare (root)
+	@$(PROXY_SUITE) test_drivers.py $(ARGS)
+
+proxy-bench: $(PROXY_BUILD) ## compare `regent proxy` with the router and PgBouncer in ROUNDS=5 of ROUND_SECONDS, and measure its memory (root; 2 min)
+	@$(PROXY_SUITE) test_benchmark.py $(ARGS)
 
 power: ROUNDS = 1
 power: build ## cut power to members that acknowledge from memory, ROUNDS=1 per fault (root; ENGINE=mysql|mariadb)

@@ -15,7 +15,7 @@ for suite in ../{blackbox,compat,console,data,manual,pods,reference}; do
 done
 drivers=("$cache"/python/venv/lib/python*/site-packages)
 PYTHONPATH=${drivers[0]} MYPYPATH=../blackbox:../data "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" \
-  --follow-untyped-imports --untyped-calls-exclude pymysql --exclude '(test_.*|conftest)\.py' ../proxy
+  --follow-untyped-imports --untyped-calls-exclude pymysql --exclude '(test_.*|conftest)\.py' ../proxy ../proxy/test_{benchmark,maintenance}.py
 
 unformatted=$(gofmt -l go)
 [ -z "$unformatted" ] || { echo "lint: run gofmt -w on $unformatted" >&2; exit 1; }

@@ -7,7 +7,8 @@ from commands import run
 from machine import ENGINE, PASSWORD, POSTGRES, Install
 
 SUPERUSER = "postgres" if POSTGRES else "root"
-_ENV = {"PGPASSWORD": PASSWORD, "MYSQL_PWD": PASSWORD, "PGCONNECT_TIMEOUT": "10", "LC_ALL": "C.UTF-8"}
+# libpq gives up on TLS if it may not look for certificates in the home directory.
+_ENV = {"HOME": "/", "PGPASSWORD": PASSWORD, "MYSQL_PWD": PASSWORD, "PGCONNECT_TIMEOUT": "10", "LC_ALL": "C.UTF-8"}
 
 
 def quoted(name: str) -> str:

@@ -4,7 +4,7 @@ import json
 import os
 import subprocess
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from client import Client
 from commands import TIMING, run, wait_for
@@ -95,7 +95,7 @@ class Cluster:
         self.members = [Member(self, number) for number in range(1, members + 1)]
         self.first = self.members[0]
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
