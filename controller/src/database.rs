@@ -14,6 +14,7 @@ pub mod observe;
 pub mod observed;
 mod passwords;
 pub mod plan;
+pub mod proxy;
 pub mod restore;
 mod rollout;
 mod scale;

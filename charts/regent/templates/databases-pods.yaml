@@ -48,6 +48,11 @@ spec:
         another image than the official one is for those who may make pods in this namespace, or for everybody from the places in
         databases.images of Regent's chart
       reason: Forbidden
+    - expression: >-
+        !object.spec.?proxy.?image.hasValue() || (oldObject != null && object.spec.?proxy.?image == oldObject.spec.?proxy.?image) ||
+        variables.free
+      message: proxy.image requires permission to create pods in this namespace
+      reason: Forbidden
     # Its scripts run in the database's container.
     - expression: "oldObject != null || !has(object.spec.firstSchema) || variables.free"
       message: firstSchema runs programs in the pods of a database, so it is for those who may make pods in this namespace

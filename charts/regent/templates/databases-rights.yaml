@@ -17,7 +17,10 @@ spec:
       - { apiGroups: [apps], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [statefulsets] }
       - { apiGroups: [batch], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [jobs] }
       - { apiGroups: [batch], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [cronjobs] }
-      - { apiGroups: [networking.k8s.io], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [networkpolicies] }
+      - { apiGroups: [networking.k8s.io], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [networkpolicies] }
+      - { apiGroups: [apps], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [deployments] }
+      - { apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [services] }
+      - { apiGroups: [policy], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [poddisruptionbudgets] }
   matchConditions:
     - name: sees-to-databases
       expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:{{ $account }}'
@@ -28,10 +31,12 @@ spec:
       expression: >-
         oldObject != null && object.metadata.?labels == oldObject.metadata.?labels &&
         object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences && object.metadata.?finalizers == oldObject.metadata.?finalizers
+    # It may also add a proxy token, but not replace one.
     - name: password
       expression: >-
         variables.kind == 'secrets' && variables.marks && object.metadata.name.endsWith('-regent') && object.type == oldObject.type &&
-        object.?data.orValue({}).all(key, key == 'application' || (has(oldObject.data) && key in oldObject.data && object.data[key] == oldObject.data[key])) &&
+        object.?data.orValue({}).all(key, key == 'application' || (key == 'proxy-token' && !(key in oldObject.?data.orValue({}))) ||
+        (has(oldObject.data) && key in oldObject.data && object.data[key] == oldObject.data[key])) &&
         oldObject.?data.orValue({}).all(key, has(object.data) && key in object.data)
     # Of its spec Kubernetes itself lets nothing else change. One annotation says what it holds.
     - name: size
@@ -55,13 +60,29 @@ spec:
         one.metadata.labels['app.kubernetes.io/managed-by'] == 'regent-databases')))
       message: who sees to databases may write its own objects only, the application's password and the size of a member's volume
       reason: Forbidden
+    - expression: >-
+        variables.kind != 'networkpolicies' || object != null || 'regent.dev/proxy' in oldObject.metadata.?labels.orValue({})
+      message: the Database controller may delete the NetworkPolicy of a proxy only
+      reason: Forbidden
+    # What an administrator has changed, such as the type, may stay.
+    - expression: >-
+        variables.kind != 'services' || object == null || ('regent.dev/proxy' in object.spec.?selector.orValue({}) &&
+        (oldObject == null ? object.spec.type == 'ClusterIP' && size(object.spec.?externalIPs.orValue([])) == 0
+        : object.spec.type == oldObject.spec.type && object.spec.?externalName == oldObject.spec.?externalName &&
+        object.spec.?externalIPs == oldObject.spec.?externalIPs))
+      message: a Service of the Database controller must select proxies and stay inside the cluster
+      reason: Forbidden
+    - expression: >-
+        variables.kind != 'poddisruptionbudgets' || object == null || 'regent.dev/proxy' in object.spec.?selector.?matchLabels.orValue({})
+      message: a PodDisruptionBudget of the Database controller must select proxies
+      reason: Forbidden
     # Another type has Kubernetes put an account's token into it.
     - expression: >-
         variables.kind != 'secrets' || variables.password || object.type.startsWith('servicebinding.io/') || object.type == 'Opaque'
       message: who sees to databases may make Secrets for applications and stores only
       reason: Forbidden
     - expression: >-
-        !(variables.kind in ['statefulsets', 'jobs', 'cronjobs']) || object == null || variables.privileged ||
+        !(variables.kind in ['statefulsets', 'deployments', 'jobs', 'cronjobs']) || object == null || variables.privileged ||
         [variables.kind == 'cronjobs' ? object.spec.jobTemplate.spec.template.spec : object.spec.template.spec].all(pod, !pod.?hostPID.orValue(false) &&
         !pod.?hostIPC.orValue(false) && !pod.?hostNetwork.orValue(false) && pod.?volumes.orValue([]).all(volume, !has(volume.hostPath)) &&
         (pod.containers + pod.?initContainers.orValue([])).all(one, !one.?securityContext.?privileged.orValue(false) &&

@@ -31,13 +31,23 @@ rules:
   - apiGroups: [regent.dev]
     resources: [backups]
     verbs: [list, watch, create, patch, delete]
-  # Owner references remove what is made: nothing that serves is ever deleted here.
+  # Owner references remove what is made: no member is ever deleted here.
   - apiGroups: [apps]
     resources: [statefulsets]
     verbs: [get, list, watch, create, patch]
+  # The objects of spec.proxy are deleted when the field is removed.
   - apiGroups: [networking.k8s.io]
     resources: [networkpolicies]
-    verbs: [get, create, patch]
+    verbs: [get, create, patch, delete]
+  - apiGroups: [apps]
+    resources: [deployments]
+    verbs: [get, create, patch, delete]
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [get, create, patch, delete]
+  - apiGroups: [policy]
+    resources: [poddisruptionbudgets]
+    verbs: [get, create, patch, delete]
   # The application's password comes from the cluster's Secret, and goes into one that applications can use.
   - apiGroups: [""]
     resources: [serviceaccounts, secrets]
@@ -162,6 +172,7 @@ spec:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
             - { name: REGENT_WATCH_NAMESPACES, value: {{ join "," .Values.watchNamespaces | quote }} }
+            - { name: REGENT_IMAGE, value: {{ include "regent.image" . | quote }} }
             - { name: REGENT_LEASE, value: {{ $name }} }
             {{- with (.Values.databases).backup }}
             {{- if .store }}

@@ -31,6 +31,7 @@ as admin POST "$core/serviceaccounts" "$(thing v1 ServiceAccount shop)" >/dev/nu
 as admin POST "$core/secrets" "$(thing v1 Secret shop-app "$password")" >/dev/null
 as admin POST "/apis/apps/v1/namespaces/$databases/statefulsets" "$(thing apps/v1 StatefulSet shop "$set")" >/dev/null
 as admin POST "/apis/networking.k8s.io/v1/namespaces/$databases/networkpolicies" "$(thing networking.k8s.io/v1 NetworkPolicy shop "$border")" >/dev/null
+of_proxy() { thing "$@" | jq -c '.metadata.labels["regent.dev/proxy"] = "shop"'; }
 
 as admin POST "/apis/batch/v1/namespaces/$databases/jobs" "$(thing batch/v1 Job check "$work")" >/dev/null
 as admin POST "$cronjobs" "$(thing batch/v1 CronJob dispose "$hourly")" >/dev/null
@@ -46,7 +47,11 @@ eventually as admin POST "$cuts/volumesnapshots" "$(thing snapshot.storage.k8s.i
 of() {
   case $1 in
     statefulsets) path=/apis/apps/v1/namespaces/$databases/$1 there=shop; made() { thing apps/v1 StatefulSet "$1" "$set"; } ;;
-    networkpolicies) path=/apis/networking.k8s.io/v1/namespaces/$databases/$1 there=shop; made() { thing networking.k8s.io/v1 NetworkPolicy "$1" "$border"; } ;;
+    networkpolicies) path=/apis/networking.k8s.io/v1/namespaces/$databases/$1 there=shop-proxy; made() { of_proxy networking.k8s.io/v1 NetworkPolicy "$1" "$border"; } ;;
+    deployments) path=/apis/apps/v1/namespaces/$databases/$1 there=shop-proxy; made() { of_proxy apps/v1 Deployment "$1" "$set" | jq -c 'del(.spec.serviceName)'; } ;;
+    services) path=$core/$1 there=shop-proxy; made() { of_proxy v1 Service "$1" ',"spec":{"selector":{"regent.dev/proxy":"shop"},"ports":[{"port":5432}]}'; } ;;
+    poddisruptionbudgets) path=/apis/policy/v1/namespaces/$databases/$1 there=shop-proxy
+      made() { of_proxy policy/v1 PodDisruptionBudget "$1" ',"spec":{"selector":{"matchLabels":{"regent.dev/proxy":"shop"}}}'; } ;;
     serviceaccounts) path=$core/$1 there=shop; made() { thing v1 ServiceAccount "$1"; } ;;
     secrets) path=$core/$1 there=shop-app; made() { thing v1 Secret "$1" "$password"; } ;;
     configmaps) path=$core/$1 there=c-regent ;;
@@ -61,6 +66,12 @@ of() {
     *) echo "no request is known that needs $1"; return 1 ;;
   esac
 }
+proxy_resources=(networkpolicies deployments services poddisruptionbudgets)
+for resource in "${proxy_resources[@]}"; do
+  of "$resource"
+  as admin POST "$path" "$(made shop-proxy)" >/dev/null
+  as admin POST "$path" "$(made your-proxy | jq -c 'del(.metadata.labels)')" >/dev/null
+done
 keeper_request() {
   local path there
   of "${1%/status}" || return 1
@@ -117,6 +128,21 @@ refused "nor delete a CronJob of yours" "its own objects only" as "$keeper" DELE
 refused "nor a Secret" "its own objects only" patch "$keeper" "$core/secrets/c-regent" '{"stringData":{"token":"x"}}'
 refused "nor make it its own" "its own objects only" patch "$keeper" "$core/secrets/c-regent" '{"metadata":{"labels":{"app.kubernetes.io/managed-by":"regent-databases"}}}'
 allowed "it writes the application's password there" patch "$keeper" "$core/secrets/c-regent" '{"stringData":{"application":"x"}}'
+allowed "it adds a proxy token" as "$keeper" PATCH "$core/secrets/c-regent" '{"stringData":{"proxy-token":"x"}}' $merge
+refused "and replaces none" "its own objects only" patch "$keeper" "$core/secrets/c-regent" '{"stringData":{"proxy-token":"y"}}'
+for resource in "${proxy_resources[@]}"; do
+  of "$resource"
+  refused "it takes over no $resource of yours" "its own objects only" applied "$path/your-proxy" "$(made your-proxy)"
+  refused "and deletes none" "its own objects only" as "$keeper" DELETE "$path/your-proxy?$dry"
+done
+of networkpolicies
+refused "nor the members' NetworkPolicy" "of a proxy only" as "$keeper" DELETE "$path/shop?$dry"
+# creates RESOURCE JQ-FILTER
+creates() { of "$1" && as "$keeper" POST "$path?$dry" "$(made more | jq -c "$2")"; }
+for change in '.selector = { a: "b" }' '.type = "NodePort"' '.externalIPs = ["192.0.2.1"]'; do
+  refused "no Service that it creates has $change" "must select proxies" creates services ".spec |= ($change)"
+done
+refused "its budgets cover no other pods" "must select proxies" creates poddisruptionbudgets '.spec.selector = {}'
 refused "it may have Kubernetes put no account's token into a Secret" "for applications and stores only" as "$keeper" POST "$core/secrets?$dry" \
   "$(thing v1 Secret more ',"type":"kubernetes.io/service-account-token"' | jq -c '.metadata.annotations = { "kubernetes.io/service-account.name": "default" }')"
 allowed "it copies the keys of a store" as "$keeper" POST "$core/secrets?$dry" "$(thing v1 Secret more ',"type":"Opaque"')"
@@ -126,6 +152,7 @@ refused "and marks it in no other way" "its own objects only" patch "$keeper" "$
 for reach in '.volumes = [{ name: "x", hostPath: { path: "/" } }]' '.hostPID = true' '.containers[0].securityContext.privileged = true' \
   '.containers[0].securityContext.capabilities.add = ["SYS_ADMIN"]'; do
   refused "no pod that it makes has $reach" "reaches its node" as "$keeper" POST "$sets?$dry" "$(thing apps/v1 StatefulSet more "$set" | jq -c ".spec.template.spec |= ($reach)")"
+  refused "nor one of a Deployment" "reaches its node" creates deployments ".spec.template.spec |= ($reach)"
   refused "nor one of a CronJob" "reaches its node" as "$keeper" POST "$cronjobs?$dry" "$(thing batch/v1 CronJob more "$hourly" | jq -c ".spec.jobTemplate.spec.template.spec |= ($reach)")"
   refused "nor one of a Job" "reaches its node" as "$keeper" POST "/apis/batch/v1/namespaces/$databases/jobs?$dry" "$(thing batch/v1 Job more "$work" | jq -c ".spec.template.spec |= ($reach)")"
 done
@@ -165,6 +192,9 @@ refused "nor load a library from a file" "runs programs" asks regent-edit '"sett
 allowed "who may make pods may set it" asks admin '"settings":{"archive_command":"/bin/true"}'
 allowed "everybody sets others, and loads what the image has" asks regent-edit '"settings":{"work_mem":"8MB","shared_preload_libraries":"pg_stat_statements,auto_explain"}'
 refused "who may make no pods chooses no image" "another image" asks regent-edit '"image":"example.org/any"'
+refused "nor that of the proxy" "proxy.image requires" asks regent-edit '"proxy":{"image":"example.org/any:1"}'
+allowed "an administrator chooses it" asks admin '"proxy":{"image":"example.org/any:1"}'
+allowed "every editor enables and places proxies" asks regent-edit '"proxy":{"nodeSelector":{"pool":"apps"},"tolerations":[{"operator":"Exists"}]}'
 refused "who may not read another namespace begins with no database of it" "read Databases and Secrets there" asks regent-edit "\"from\":{\"database\":\"shop\",\"namespace\":\"$system\"}"
 allowed "who may read it does" asks admin "\"from\":{\"database\":\"shop\",\"namespace\":\"$system\"}"
 allowed "everybody copies what is in his own" asks regent-edit '"from":{"database":"shop"}'

@@ -440,6 +440,96 @@ automountServiceAccountToken: false
                     "description": "Whether deleting this object is refused. The volumes outlive it in any case.",
                     "type": "boolean"
                   },
+                  "proxy": {
+                    "description": "Set to {} to run proxies behind the Service NAME-proxy. They keep client sessions open across switchovers, resizes and\nnode drains. Default: no proxies.",
+                    "nullable": true,
+                    "properties": {
+                      "customSettings": {
+                        "description": "PostgreSQL: custom settings whose names the application computes, such as app.tenant.",
+                        "items": {
+                          "pattern": "^[A-Za-z_][A-Za-z0-9_]*(\\.[A-Za-z_][A-Za-z0-9_]*)+$",
+                          "type": "string"
+                        },
+                        "maxItems": 64,
+                        "type": "array"
+                      },
+                      "image": {
+                        "description": "Regent image with its tag. Default: that of the installation, so an upgrade of Regent replaces the proxies.",
+                        "nullable": true,
+                        "pattern": "^[a-z0-9][-a-zA-Z0-9._/:@]*$",
+                        "type": "string"
+                      },
+                      "nodeSelector": {
+                        "additionalProperties": {
+                          "type": "string"
+                        },
+                        "description": "Labels of the nodes that may run proxies.",
+                        "type": "object"
+                      },
+                      "replicas": {
+                        "default": 2,
+                        "description": "Number of proxy pods.",
+                        "format": "int32",
+                        "maximum": 16.0,
+                        "minimum": 1.0,
+                        "type": "integer"
+                      },
+                      "resources": {
+                        "description": "Resources of each proxy. Default: requests of 100m CPU and 64Mi, and a memory limit of 1Gi.",
+                        "nullable": true,
+                        "properties": {
+                          "limits": {
+                            "default": {},
+                            "description": "What the container may use.",
+                            "properties": {
+                              "cpu": {
+                                "description": "CPU: \"2\", \"500m\".",
+                                "nullable": true,
+                                "pattern": "^([0-9]+m|[0-9]+(\\.[0-9]{1,3})?)$",
+                                "type": "string"
+                              },
+                              "memory": {
+                                "description": "Memory: 256Mi, 1Gi.",
+                                "nullable": true,
+                                "pattern": "^[0-9]+(Mi|Gi)$",
+                                "type": "string"
+                              }
+                            },
+                            "type": "object"
+                          },
+                          "requests": {
+                            "default": {},
+                            "description": "What the scheduler reserves.",
+                            "properties": {
+                              "cpu": {
+                                "description": "CPU: \"2\", \"500m\".",
+                                "nullable": true,
+                                "pattern": "^([0-9]+m|[0-9]+(\\.[0-9]{1,3})?)$",
+                                "type": "string"
+                              },
+                              "memory": {
+                                "description": "Memory: 256Mi, 1Gi.",
+                                "nullable": true,
+                                "pattern": "^[0-9]+(Mi|Gi)$",
+                                "type": "string"
+                              }
+                            },
+                            "type": "object"
+                          }
+                        },
+                        "type": "object"
+                      },
+                      "tolerations": {
+                        "description": "Tolerations of the proxy pods.",
+                        "items": {
+                          "type": "object",
+                          "x-kubernetes-preserve-unknown-fields": true
+                        },
+                        "type": "array"
+                      }
+                    },
+                    "type": "object"
+                  },
                   "restarts": {
                     "description": "Maintenance window for restarts: \"Sun 02:00-05:00 Europe/Berlin\", \"Sat,Sun 22:00-04:00\" (UTC). Default: any time. A\nrollout that has started runs to completion.",
                     "nullable": true,
@@ -698,6 +788,32 @@ automountServiceAccountToken: false
                     "required": [
                       "asked",
                       "says"
+                    ],
+                    "type": "object"
+                  },
+                  "proxy": {
+                    "description": "The address of the proxies, if spec.proxy is set.",
+                    "nullable": true,
+                    "properties": {
+                      "host": {
+                        "description": "Host name of their Service.",
+                        "type": "string"
+                      },
+                      "port": {
+                        "description": "Port of their Service.",
+                        "format": "int32",
+                        "type": "integer"
+                      },
+                      "ready": {
+                        "description": "Number of ready proxy pods.",
+                        "format": "int64",
+                        "type": "integer"
+                      }
+                    },
+                    "required": [
+                      "host",
+                      "port",
+                      "ready"
                     ],
                     "type": "object"
                   },
@@ -1124,13 +1240,23 @@ rules:
   - apiGroups: [regent.dev]
     resources: [backups]
     verbs: [list, watch, create, patch, delete]
-  # Owner references remove what is made: nothing that serves is ever deleted here.
+  # Owner references remove what is made: no member is ever deleted here.
   - apiGroups: [apps]
     resources: [statefulsets]
     verbs: [get, list, watch, create, patch]
+  # The objects of spec.proxy are deleted when the field is removed.
   - apiGroups: [networking.k8s.io]
     resources: [networkpolicies]
-    verbs: [get, create, patch]
+    verbs: [get, create, patch, delete]
+  - apiGroups: [apps]
+    resources: [deployments]
+    verbs: [get, create, patch, delete]
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [get, create, patch, delete]
+  - apiGroups: [policy]
+    resources: [poddisruptionbudgets]
+    verbs: [get, create, patch, delete]
   # The application's password comes from the cluster's Secret, and goes into one that applications can use.
   - apiGroups: [""]
     resources: [serviceaccounts, secrets]
@@ -1714,6 +1840,7 @@ spec:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
             - { name: REGENT_WATCH_NAMESPACES, value: "" }
+            - { name: REGENT_IMAGE, value: "regent:0.1.0" }
             - { name: REGENT_LEASE, value: regent-databases }
             - { name: REGENT_LOG_FORMAT, value: json }
             - { name: RUST_LOG, value: "info" }
@@ -2224,6 +2351,11 @@ spec:
         another image than the official one is for those who may make pods in this namespace, or for everybody from the places in
         databases.images of Regent's chart
       reason: Forbidden
+    - expression: >-
+        !object.spec.?proxy.?image.hasValue() || (oldObject != null && object.spec.?proxy.?image == oldObject.spec.?proxy.?image) ||
+        variables.free
+      message: proxy.image requires permission to create pods in this namespace
+      reason: Forbidden
     # Its scripts run in the database's container.
     - expression: "oldObject != null || !has(object.spec.firstSchema) || variables.free"
       message: firstSchema runs programs in the pods of a database, so it is for those who may make pods in this namespace
@@ -2282,7 +2414,10 @@ spec:
       - { apiGroups: [apps], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [statefulsets] }
       - { apiGroups: [batch], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [jobs] }
       - { apiGroups: [batch], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [cronjobs] }
-      - { apiGroups: [networking.k8s.io], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [networkpolicies] }
+      - { apiGroups: [networking.k8s.io], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [networkpolicies] }
+      - { apiGroups: [apps], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [deployments] }
+      - { apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [services] }
+      - { apiGroups: [policy], apiVersions: [v1], operations: [CREATE, UPDATE, DELETE], resources: [poddisruptionbudgets] }
   matchConditions:
     - name: sees-to-databases
       expression: request.userInfo.username == 'system:serviceaccount:regent-system:regent-databases'
@@ -2293,10 +2428,12 @@ spec:
       expression: >-
         oldObject != null && object.metadata.?labels == oldObject.metadata.?labels &&
         object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences && object.metadata.?finalizers == oldObject.metadata.?finalizers
+    # It may also add a proxy token, but not replace one.
     - name: password
       expression: >-
         variables.kind == 'secrets' && variables.marks && object.metadata.name.endsWith('-regent') && object.type == oldObject.type &&
-        object.?data.orValue({}).all(key, key == 'application' || (has(oldObject.data) && key in oldObject.data && object.data[key] == oldObject.data[key])) &&
+        object.?data.orValue({}).all(key, key == 'application' || (key == 'proxy-token' && !(key in oldObject.?data.orValue({}))) ||
+        (has(oldObject.data) && key in oldObject.data && object.data[key] == oldObject.data[key])) &&
         oldObject.?data.orValue({}).all(key, has(object.data) && key in object.data)
     # Of its spec Kubernetes itself lets nothing else change. One annotation says what it holds.
     - name: size
@@ -2320,13 +2457,29 @@ spec:
         one.metadata.labels['app.kubernetes.io/managed-by'] == 'regent-databases')))
       message: who sees to databases may write its own objects only, the application's password and the size of a member's volume
       reason: Forbidden
+    - expression: >-
+        variables.kind != 'networkpolicies' || object != null || 'regent.dev/proxy' in oldObject.metadata.?labels.orValue({})
+      message: the Database controller may delete the NetworkPolicy of a proxy only
+      reason: Forbidden
+    # What an administrator has changed, such as the type, may stay.
+    - expression: >-
+        variables.kind != 'services' || object == null || ('regent.dev/proxy' in object.spec.?selector.orValue({}) &&
+        (oldObject == null ? object.spec.type == 'ClusterIP' && size(object.spec.?externalIPs.orValue([])) == 0
+        : object.spec.type == oldObject.spec.type && object.spec.?externalName == oldObject.spec.?externalName &&
+        object.spec.?externalIPs == oldObject.spec.?externalIPs))
+      message: a Service of the Database controller must select proxies and stay inside the cluster
+      reason: Forbidden
+    - expression: >-
+        variables.kind != 'poddisruptionbudgets' || object == null || 'regent.dev/proxy' in object.spec.?selector.?matchLabels.orValue({})
+      message: a PodDisruptionBudget of the Database controller must select proxies
+      reason: Forbidden
     # Another type has Kubernetes put an account's token into it.
     - expression: >-
         variables.kind != 'secrets' || variables.password || object.type.startsWith('servicebinding.io/') || object.type == 'Opaque'
       message: who sees to databases may make Secrets for applications and stores only
       reason: Forbidden
     - expression: >-
-        !(variables.kind in ['statefulsets', 'jobs', 'cronjobs']) || object == null || variables.privileged ||
+        !(variables.kind in ['statefulsets', 'deployments', 'jobs', 'cronjobs']) || object == null || variables.privileged ||
         [variables.kind == 'cronjobs' ? object.spec.jobTemplate.spec.template.spec : object.spec.template.spec].all(pod, !pod.?hostPID.orValue(false) &&
         !pod.?hostIPC.orValue(false) && !pod.?hostNetwork.orValue(false) && pod.?volumes.orValue([]).all(volume, !has(volume.hostPath)) &&
         (pod.containers + pod.?initContainers.orValue([])).all(one, !one.?securityContext.?privileged.orValue(false) &&

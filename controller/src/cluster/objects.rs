@@ -45,6 +45,8 @@ pub enum Kind {
     VolumeSnapshot,
     /// The same, and of no namespace.
     VolumeSnapshotContent,
+    /// `apps/v1`
+    Deployment,
 }
 
 /// One object.
@@ -85,7 +87,7 @@ impl Kind {
             Self::Role | Self::RoleBinding => "rbac.authorization.k8s.io/v1",
             Self::PodDisruptionBudget => "policy/v1",
             Self::NetworkPolicy => "networking.k8s.io/v1",
-            Self::StatefulSet => "apps/v1",
+            Self::StatefulSet | Self::Deployment => "apps/v1",
             Self::Backup => "regent.dev/v1alpha1",
             Self::Job | Self::CronJob => "batch/v1",
             Self::VolumeSnapshot | Self::VolumeSnapshotContent => "snapshot.storage.k8s.io/v1",
@@ -106,6 +108,7 @@ impl Kind {
             Self::ServiceAccount => "ServiceAccount",
             Self::NetworkPolicy => "NetworkPolicy",
             Self::StatefulSet => "StatefulSet",
+            Self::Deployment => "Deployment",
             Self::Backup => "Backup",
             Self::PersistentVolumeClaim => "PersistentVolumeClaim",
             Self::Job => "Job",

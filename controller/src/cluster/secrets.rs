@@ -1,4 +1,4 @@
-//! The initial content of the cluster's Secret: peer CA, passwords and API token.
+//! The initial content of the cluster's Secret: peer CA, passwords and API tokens.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,9 @@ use ring::hmac;
 
 use super::blueprint::Blueprint;
 use crate::names::ClusterName;
+
+/// Key of the token that gives `regent proxy` its role. Agents find it beside `token`.
+pub(crate) const PROXY_TOKEN: &str = "proxy-token";
 
 /// Characters of a password, most of them random (166 bits): MySQL takes no longer ones for replication.
 const PASSWORD_LENGTH: usize = 32;
@@ -74,6 +77,7 @@ pub fn fresh(blueprint: &Blueprint, tokens: &Tokens) -> Result<BTreeMap<&'static
         ("admin", password()),
         ("replication", password()),
         ("application", password()),
+        (PROXY_TOKEN, password()),
         ("token", tokens.of(&blueprint.namespace, &blueprint.cluster)),
     ]))
 }

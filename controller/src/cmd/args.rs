@@ -139,6 +139,9 @@ pub(crate) struct DatabasesArgs {
     /// Read the default repository's encryption key from the Secret with this name in each database's namespace.
     #[arg(long, env = "REGENT_BACKUP_KEY_SECRET")]
     pub(crate) backup_key_secret: Option<String>,
+    /// Run proxies from this image, which contains `/regent`.
+    #[arg(long, env = "REGENT_IMAGE", default_value = "regent:dev")]
+    pub(crate) image: String,
     /// Use this Lease for leader election.
     #[arg(long, env = "REGENT_LEASE", default_value = "regent-databases")]
     pub(crate) lease: String,

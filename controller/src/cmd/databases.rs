@@ -42,7 +42,8 @@ pub(crate) async fn run(args: DatabasesArgs) -> anyhow::Result<()> {
     let namespaces: Vec<String> = args.watch_namespaces.into_iter().filter(|name| !name.is_empty()).collect();
     let given = |name: Option<String>| name.filter(|name| !name.is_empty());
     let (secret, key_secret) = (given(args.backup_secret), given(args.backup_key_secret));
-    let defaults = Defaults { backup: Backup { store: args.backup_store, secret, key_secret, ..Backup::default() } };
+    let backup = Backup { store: args.backup_store, secret, key_secret, ..Backup::default() };
+    let defaults = Defaults { backup, image: args.image };
     let work = async {
         while led.wait_for(|leads| *leads).await.is_ok() {
             tracing::info!("reconciling databases");

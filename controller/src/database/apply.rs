@@ -22,6 +22,7 @@ use crate::client::{ApiError, call};
 use crate::cluster::agents::AgentError;
 use crate::cluster::api::Objects;
 use crate::cluster::objects::Kind;
+use crate::cluster::secrets::{PROXY_TOKEN, password};
 use crate::names::{BadClusterName, ClusterName};
 
 /// Who writes these objects.
@@ -96,6 +97,7 @@ pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Re
             Step::BringBack { .. } => plan = plan.with_no_restore(error.of_wish(), error.is_refusal()),
             Step::Upgrade { step: UpgradeStep::Begin, .. } => plan = plan.with_no_upgrade(error.of_wish()),
             Step::MakeWay { .. } | Step::Lower { .. } | Step::Mark { .. } | Step::Annotate { .. } => {}
+            Step::AddProxyToken if database.spec.proxy.is_none() => {}
             Step::Grow { .. } => {
                 let remedy = "its StorageClass needs allowVolumeExpansion and the quota must allow the size; or revert `storage`";
                 plan = plan.with_failure(&format!("{error}: {remedy}"), &now);
@@ -111,7 +113,7 @@ pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Re
                 hands.note(&backup, &state).await?;
             }
             // A volume that cannot grow is no reason to leave the others. The StatefulSet comes last, and would say that all is made.
-            Step::Apply(_) | Step::Make(_) | Step::Publish(_) => {
+            Step::Apply(_) | Step::Make(_) | Step::Publish(_) | Step::Delete(..) => {
                 plan = plan.with_failure(&error.to_string(), &now);
                 halted = true;
             }
@@ -239,6 +241,8 @@ impl StepContext<'_> {
             Step::Snapshot(order) => self.see_to_snapshot(order).await?,
             Step::Forget(backup) => self.objects.delete(Kind::Backup, backup).await?,
             Step::EndDisposal(job) => self.objects.delete(Kind::CronJob, job).await?,
+            Step::Delete(kind, name) => self.objects.delete(*kind, name).await?,
+            Step::AddProxyToken => self.write_shared(PROXY_TOKEN, &password()).await?,
         }
         Ok(Value::Null)
     }
@@ -252,15 +256,18 @@ impl StepContext<'_> {
         let is_shared = is_shared(account);
         let told = told.changed(answer.user.as_deref().unwrap_or(user), answer.old_until, is_shared);
         if is_shared {
-            // Only if it is there: its maker would take half a Secret for a whole one.
-            let name = self.cluster.shared();
-            let api: Api<Secret> = Api::namespaced(self.client.clone(), self.namespace);
-            let (params, same) = (PatchParams::default(), json!({ "stringData": { "application": told.password } }));
-            call(format!("write the application's password into Secret {name}"), api.patch(&name, &params, &Patch::Merge(&same)))
-                .await?;
+            self.write_shared("application", &told.password).await?;
         }
         self.objects.apply(&secret(self.database, self.cluster, account, &told)).await?;
         Ok(())
+    }
+
+    /// Sets one key of the cluster's Secret. It never creates the Secret, which would then pass for a complete one.
+    async fn write_shared(&self, key: &str, value: &str) -> Result<(), ApiError> {
+        let name = self.cluster.shared();
+        let api: Api<Secret> = Api::namespaced(self.client.clone(), self.namespace);
+        let (params, patch) = (PatchParams::default(), Patch::Merge(json!({ "stringData": { key: value } })));
+        call(format!("write the key {key} of Secret {name}"), api.patch(&name, &params, &patch)).await.map(drop)
     }
 
     async fn note(&self, backup: &str, state: &BackupState) -> Result<(), ApiError> {

@@ -19,6 +19,8 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 
 /// Key of a password that the server may not have yet.
 pub const NEXT: &str = "next-password";
+/// Key of the proxies' host name.
+pub(super) const PROXY_HOST: &str = "proxy-host";
 /// Annotation: the last wish for new passwords that this Secret has heard of.
 pub const ASKED: &str = "regent.dev/new-passwords";
 /// Annotation: until when the password before this one is good.
@@ -111,7 +113,13 @@ impl Account {
 }
 
 /// What applications are told, by its keys.
-fn content(namespace: &str, cluster: &ClusterName, engine: Engine, told: &Told) -> BTreeMap<&'static str, String> {
+fn content(
+    namespace: &str,
+    cluster: &ClusterName,
+    engine: Engine,
+    told: &Told,
+    proxy: Option<&str>,
+) -> BTreeMap<&'static str, String> {
     let (host, port, app) = (format!("{}.{namespace}.svc", cluster.primary()), engine.port(), names::APPLICATION);
     let (scheme, driver) = match engine {
         Engine::Postgres => ("postgresql", "postgresql"),
@@ -119,11 +127,13 @@ fn content(namespace: &str, cluster: &ClusterName, engine: Engine, told: &Told) 
         Engine::Mariadb => ("mysql", "mariadb"),
     };
     let (user, safe) = (&told.user, utf8_percent_encode(&told.password, RESERVED));
+    let uri = |host: &str| format!("{scheme}://{user}:{safe}@{host}:{port}/{app}");
+    let jdbc_uri = |host: &str| format!("jdbc:{driver}://{host}:{port}/{app}?user={user}&password={safe}");
     let mut all = BTreeMap::from([
         ("type", scheme.to_owned()),
         ("provider", "regent".to_owned()),
-        ("uri", format!("{scheme}://{user}:{safe}@{host}:{port}/{app}")),
-        ("jdbc-uri", format!("jdbc:{driver}://{host}:{port}/{app}?user={user}&password={safe}")),
+        ("uri", uri(&host)),
+        ("jdbc-uri", jdbc_uri(&host)),
         ("read-host", format!("{}.{namespace}.svc", cluster.replicas())),
         ("host", host),
         ("port", port.to_string()),
@@ -132,6 +142,9 @@ fn content(namespace: &str, cluster: &ClusterName, engine: Engine, told: &Told) 
         ("password", told.password.clone()),
         ("database", app.to_owned()),
     ]);
+    if let Some(host) = proxy {
+        all.extend([(PROXY_HOST, host.to_owned()), ("proxy-uri", uri(host)), ("proxy-jdbc-uri", jdbc_uri(host))]);
+    }
     all.extend(told.next.iter().map(|next| (NEXT, next.clone())));
     all
 }
@@ -140,7 +153,7 @@ fn content(namespace: &str, cluster: &ClusterName, engine: Engine, told: &Told) 
 #[must_use]
 pub fn secret(database: &Database, cluster: &ClusterName, account: Account, told: &Told) -> Object {
     let namespace = database.metadata.namespace.as_deref().unwrap_or_default();
-    let content = content(namespace, cluster, database.spec.engine, told);
+    let content = content(namespace, cluster, database.spec.engine, told, super::proxy::host(database));
     let kind = format!("servicebinding.io/{}", content["type"]);
     let name = account.secret(cluster.as_str());
     let body = json!({
@@ -165,7 +178,7 @@ mod tests {
     fn a_password_of_any_characters_stays_one_in_an_address() {
         let cluster = ClusterName::parse("shop").unwrap();
         let told = Told { user: "app".to_owned(), password: "a/b@c:d?é-1".to_owned(), ..Told::default() };
-        let content = content("prod", &cluster, Engine::Postgres, &told);
+        let content = content("prod", &cluster, Engine::Postgres, &told, None);
         assert_eq!(content["uri"], "postgresql://app:a%2Fb%40c%3Ad%3F%C3%A9-1@shop-primary.prod.svc:5432/app");
         assert_eq!(content["password"], "a/b@c:d?é-1");
         assert!(content["jdbc-uri"].ends_with("&password=a%2Fb%40c%3Ad%3F%C3%A9-1") && !content.contains_key(NEXT));

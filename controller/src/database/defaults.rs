@@ -10,6 +10,8 @@ const NONE: &str = "none";
 pub struct Defaults {
     /// Where backups go; an empty store is none.
     pub backup: Backup,
+    /// The Regent image that proxies run.
+    pub image: String,
 }
 
 // === impl Defaults ===
@@ -24,6 +26,9 @@ impl Defaults {
             // The keys of one store are of no use in another.
             let Backup { store, secret, key_secret, .. } = self.backup.clone();
             (own.store, own.secret, own.key_secret) = (store, own.secret.take().or(secret), own.key_secret.take().or(key_secret));
+        }
+        if let Some(proxy) = &mut database.spec.proxy {
+            proxy.image.get_or_insert_with(|| self.image.clone());
         }
         database
     }
@@ -54,7 +59,7 @@ mod tests {
     #[test]
     fn the_store_of_the_installation_counts_where_a_database_names_none() {
         let backup = serde_json::from_value(json!({ "store": "s3://all/regent", "secret": "keys" })).unwrap();
-        let (defaults, none) = (Defaults { backup }, Defaults::default());
+        let (defaults, none) = (Defaults { backup, ..Defaults::default() }, Defaults::default());
         let saves = |defaults: &Defaults, own: serde_json::Value| {
             let spec = serde_json::from_value(json!({ "engine": "mysql", "backup": own })).unwrap();
             let whole = defaults.complete(&Database::new("shop", spec));

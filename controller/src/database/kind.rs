@@ -10,6 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::proxy::spec::{ProxySpec, ProxyStatus};
 use crate::inject::NotificationTarget;
 
 /// The desired state of the database. Only `engine` is required.
@@ -133,6 +134,10 @@ pub struct DatabaseSpec {
     /// Whether the agents sample sessions and statements for the console. A change starts a rolling update.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub performance: bool,
+    /// Set to {} to run proxies behind the Service NAME-proxy. They keep client sessions open across switchovers, resizes and
+    /// node drains. Default: no proxies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<ProxySpec>,
     /// Source to bootstrap from: another database, a backup or a backup repository. Default: an empty database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<Origin>,
@@ -273,6 +278,9 @@ pub struct DatabaseStatus {
     /// The connection Secret, for service bindings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binding: Option<Binding>,
+    /// The address of the proxies, if spec.proxy is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<ProxyStatus>,
     /// The database parameters that this object sets, and the source of each.
     #[serde(default)]
     pub settings: BTreeMap<String, String>,

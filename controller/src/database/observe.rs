@@ -1,6 +1,7 @@
 //! Reads the observed state of one database.
 
 mod disposers;
+mod proxy;
 mod reach;
 mod volumes;
 
@@ -127,6 +128,7 @@ impl<'a> Looker<'a> {
             None if view.is_none() => self.missing_schema().await?,
             found => found,
         };
+        let proxy = Box::pin(self.proxy(secret.as_ref(), &secrets)).await?;
         let seen = ObservedState {
             taken,
             in_the_way,
@@ -146,6 +148,7 @@ impl<'a> Looker<'a> {
             snapshots,
             planned,
             changes,
+            proxy,
             disposers: Disposers { unmarked, ..disposers },
             password: secret.as_ref().and_then(|secret| text(secret, "application")),
             fresh: [password(), password(), password()],

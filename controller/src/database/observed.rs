@@ -59,6 +59,8 @@ pub struct ObservedState {
     pub changes: Vec<regent_journal::Reported>,
     /// What enforces its disposal deadline.
     pub disposers: disposal::Disposers,
+    /// Its proxy.
+    pub proxy: super::proxy::ObservedProxy,
     /// The application's password, once the cluster has one.
     pub password: Option<String>,
     /// New passwords, should any be needed: one for each account.

@@ -85,6 +85,9 @@ fn step(database: &Database, cluster: &ClusterName, seen: &ObservedState, accoun
     if seen.view.is_some() && told.life != life {
         return publish(&Told { next: told.next.clone().or_else(|| Some(told.password.clone())), life, ..told.clone() });
     }
+    if seen.proxy.published.contains(&account) != super::proxy::host(database).is_some() {
+        return publish(told);
+    }
     let next = told.next.as_ref()?;
     let keep_s = if *next == told.password { DAY } else { keep(&told.asked).unwrap_or(DAY) };
     Some(Step::Renew { pod: pod?, account, told: Told { began, ..told.clone() }, keep_s })

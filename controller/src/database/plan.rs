@@ -16,9 +16,9 @@ use super::storage::{retained, size};
 use super::template::{Made, Others, Shape};
 use super::tune::Tuned;
 use super::upgrade::postgres;
-use super::{passwords, restore, rollout, scale, switchover};
+use super::{passwords, proxy, restore, rollout, scale, switchover};
 use crate::cluster::members::View;
-use crate::cluster::objects::Object;
+use crate::cluster::objects::{Kind, Object};
 use crate::names::ClusterName;
 
 /// Reasons that only a person can take away.
@@ -139,6 +139,10 @@ pub enum Step {
     ScheduleDisposal(Object),
     /// Deletes the CronJob with this name.
     EndDisposal(String),
+    /// Deletes an object of the proxy.
+    Delete(Kind, String),
+    /// Adds a proxy token to the cluster's Secret.
+    AddProxyToken,
 }
 
 /// What follows.
@@ -189,7 +193,12 @@ pub fn plan(database: &Database, seen: &ObservedState, now: &str) -> Plan {
             steps.extend(bring_back);
             steps.extend(schedule::steps(database, seen, at));
             steps.extend(retained::marks(database, seen));
-            settled
+            // Also without `spec.proxy`, for sidecars.
+            steps.extend(seen.proxy.lacks_token.then_some(Step::AddProxyToken));
+            // Last, so that a refused proxy delays nothing else.
+            let (proxy_steps, proxy_settled) = proxy::plan(database, seen, now);
+            steps.extend(proxy_steps);
+            settled.and(proxy_settled)
         }
         Err(why) => {
             if database.status.is_none() {
@@ -238,6 +247,7 @@ pub fn plan(database: &Database, seen: &ObservedState, now: &str) -> Plan {
         copies: format!("{copies}/{}", if spec.running { spec.members } else { 0 }),
         says: says.unwrap_or_default(),
         binding: seen.told.contains_key(&Account::Application).then(|| Binding { name: connection::name(name(database)) }),
+        proxy: proxy::status(database, &seen.proxy),
         settings: Tuned::of(
             spec,
             seen.set.as_ref().map_or(&spec.storage, |set| &set.storage),
@@ -459,7 +469,7 @@ impl Step {
         match self {
             Self::Renew { told, .. } => told.user.is_empty(),
             // What a person must change may take days; what it becomes calls for the next look.
-            Self::Snapshot(_) | Self::Lower { .. } | Self::Mark { .. } | Self::Annotate { .. } => true,
+            Self::Snapshot(_) | Self::Lower { .. } | Self::Mark { .. } | Self::Annotate { .. } | Self::AddProxyToken => true,
             _ => false,
         }
     }

@@ -1,7 +1,7 @@
 //! One object gives a database: the kind's rules, and what is made of it.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret, ServiceAccount};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret, Service, ServiceAccount};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::ResourceExt;
 use kube::api::{Api, DynamicObject, Patch, PatchParams, PostParams};
@@ -101,6 +101,9 @@ async fn what_cannot_be_is_refused_when_it_is_said() {
         ("d", json!({ "engine": "mysql", "storage": "much" }), "spec.storage"),
         ("e", json!({ "engine": "mysql", "memory": "64Mi" }), "at least 512Mi"),
         ("f", json!({ "engine": "mysql", "version": "latest" }), "spec.version"),
+        ("g", json!({ "engine": "mysql", "proxy": { "replicas": 0 } }), "spec.proxy.replicas"),
+        ("h", json!({ "engine": "postgres", "proxy": { "customSettings": ["a.b,$(C)"] } }), "spec.proxy.customSettings"),
+        ("i", json!({ "engine": "mysql", "proxy": { "resources": { "limits": { "cpu": "much" } } } }), "limits.cpu"),
         ("1-shop", good.clone(), "starts with a letter"),
     ] {
         let refused = make(&world, name, wrong.clone()).await.expect_err(&wrong.to_string());
@@ -167,6 +170,21 @@ async fn an_object_of_somebody_else_is_left_as_it_is() {
     assert!(world.api::<StatefulSet>().get_opt("shop").await.unwrap().is_none());
     let told = world.api::<Database>().get("shop").await.unwrap().status.unwrap();
     assert!(told.says.contains("ServiceAccount shop") && told.says.contains("another name"), "{}", told.says);
+}
+
+#[tokio::test]
+async fn a_foreign_service_with_the_name_of_the_proxy_is_not_changed_published_or_deleted() {
+    let Some(world) = world_with_kind().await else { return };
+    let theirs = from(json!({ "metadata": { "name": "shop-proxy" }, "spec": { "ports": [{ "port": 80 }] } }));
+    let before = world.api::<Service>().create(&PostParams::default(), &theirs).await.unwrap();
+    make(&world, "shop", json!({ "engine": "mariadb" })).await.unwrap();
+    for proxy in [json!({}), Value::Null] {
+        let shop = change(&world, "shop", json!({ "proxy": proxy })).await.unwrap();
+        see_to(&world.client, &shop, NO_AGENT).await.unwrap();
+        assert_eq!(world.api::<Service>().get("shop-proxy").await.unwrap(), before);
+        assert_eq!(world.api::<Database>().get("shop").await.unwrap().status.unwrap().proxy, None);
+        assert!(world.api::<StatefulSet>().get_opt("shop").await.unwrap().is_some());
+    }
 }
 
 /// The chart brings what this program means.

@@ -80,7 +80,7 @@ async fn a_stateful_set_gets_its_objects_and_a_second_look_changes_nothing() {
     let secret: Secret = world.api().get("db-regent").await.unwrap();
     let data = secret.data.unwrap();
     let keys: Vec<&str> = data.keys().map(String::as_str).collect();
-    assert_eq!(keys, ["admin", "application", "ca.crt", "ca.key", "replication", "token"]);
+    assert_eq!(keys, ["admin", "application", "ca.crt", "ca.key", "proxy-token", "replication", "token"]);
     let record: ConfigMap = world.api().get("db-regent").await.unwrap();
     assert_eq!(record.data.unwrap()["ca.crt"].as_bytes(), data["ca.crt"].0, "agents are known before their first word");
     // The volumes outlive the StatefulSet, and so must what opens them.

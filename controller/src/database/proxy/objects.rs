@@ -1,0 +1,155 @@
+//! The JSON of the proxy's objects.
+//!
+//! Sessions end with their proxy, so the pod template depends on nothing that maintenance of the database changes.
+
+use serde_json::{Value, json};
+
+use super::spec::ProxySpec;
+use super::{LABEL, name};
+use crate::cluster::objects::{Kind, Object};
+use crate::cluster::secrets::PROXY_TOKEN;
+use crate::cluster::trust::AUTHORITY;
+use crate::database::connection::print;
+use crate::database::kind::Database;
+use crate::database::plan;
+use crate::database::template::{self, MADE_OF, MAKER};
+use crate::names;
+
+const STATUS_PORT: u16 = 8009;
+const CREDENTIALS: &str = "/etc/regent/proxy";
+const NODE: &str = "kubernetes.io/hostname";
+/// A terminating proxy accepts connections for this long, until every node has removed it from the Service.
+const PRE_STOP_SECONDS: u32 = 5;
+/// Covers that delay and the proxy's drain timeout of 30 s.
+const GRACE_SECONDS: u32 = 45;
+
+/// Admits the same clients as the members' policy.
+pub(super) fn network_policy(database: &Database) -> Object {
+    let ports = |port: u16| json!([{ "protocol": "TCP", "port": port }]);
+    let clients = json!({ "from": [{ "podSelector": {} }], "ports": ports(database.spec.engine.port()) });
+    let ingress = json!([clients, { "ports": ports(STATUS_PORT) }]);
+    let spec = json!({ "podSelector": selector(database), "policyTypes": ["Ingress"], "ingress": ingress });
+    object(database, Kind::NetworkPolicy, &spec)
+}
+
+pub(super) fn service(database: &Database) -> Object {
+    let spec = json!({
+        "selector": selector(database)["matchLabels"],
+        "ports": [{ "name": "db", "port": database.spec.engine.port(), "targetPort": "db", "protocol": "TCP" }],
+        // A cancel request is a new connection that must reach the session's proxy. Kubernetes allows at most one day.
+        "sessionAffinity": "ClientIP",
+        "sessionAffinityConfig": { "clientIP": { "timeoutSeconds": 86_400 } },
+    });
+    object(database, Kind::Service, &spec)
+}
+
+pub(super) fn budget(database: &Database) -> Object {
+    let spec = json!({ "maxUnavailable": 1, "unhealthyPodEvictionPolicy": "AlwaysAllow", "selector": selector(database) });
+    object(database, Kind::PodDisruptionBudget, &spec)
+}
+
+pub(super) fn deployment(database: &Database, proxy: &ProxySpec, image: &str, is_ipv6: bool) -> Object {
+    let container = container(database, proxy, image, is_ipv6);
+    let spec = json!({
+        "replicas": if database.spec.running { proxy.replicas } else { 0 },
+        "revisionHistoryLimit": 3,
+        "strategy": { "type": "RollingUpdate", "rollingUpdate": { "maxUnavailable": 0, "maxSurge": 1 } },
+        "selector": selector(database),
+        "template": { "metadata": { "labels": labels(database) }, "spec": pod(database, proxy, &container) },
+    });
+    object(database, Kind::Deployment, &spec)
+}
+
+fn pod(database: &Database, proxy: &ProxySpec, container: &Value) -> Value {
+    let cluster = plan::name(database);
+    let only = |key: &str| json!({ "name": format!("{cluster}-regent"), "items": [{ "key": key, "path": key }] });
+    let sources = json!([{ "configMap": only(AUTHORITY) }, { "secret": only(PROXY_TOKEN) }]);
+    let pull_secrets = database.spec.pod.as_ref().and_then(|pod| pod.pointer("/spec/imagePullSecrets"));
+    let apart = json!({ "weight": 100, "podAffinityTerm": { "topologyKey": NODE, "labelSelector": selector(database) } });
+    json!({
+        "automountServiceAccountToken": false,
+        // The variables of a Service named regent-proxy would look like options.
+        "enableServiceLinks": false,
+        "imagePullSecrets": pull_secrets.unwrap_or(&json!([])),
+        "terminationGracePeriodSeconds": GRACE_SECONDS,
+        "securityContext": { "runAsNonRoot": true, "seccompProfile": { "type": "RuntimeDefault" } },
+        // A DNS server may be on the node that was lost with the primary.
+        "dnsConfig": { "options": [{ "name": "timeout", "value": "1" }, { "name": "attempts", "value": "5" }] },
+        "nodeSelector": proxy.node_selector,
+        "tolerations": proxy.tolerations,
+        "affinity": { "podAntiAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [apart] } },
+        // Prefers nodes without members. Anti-affinity works both ways, and could push two members onto one node. A skew of 2
+        // makes this count less than keeping the proxies apart.
+        "topologySpreadConstraints": [{
+            "maxSkew": 2, "topologyKey": NODE, "whenUnsatisfiable": "ScheduleAnyway",
+            "labelSelector": template::selector(cluster),
+        }],
+        "containers": [container],
+        "volumes": [{ "name": "credentials", "projected": { "sources": sources } }],
+    })
+}
+
+fn container(database: &Database, proxy: &ProxySpec, image: &str, is_ipv6: bool) -> Value {
+    let probe = |path: &str, period: u32| {
+        let request = json!({ "path": path, "port": "status" });
+        json!({ "httpGet": request, "periodSeconds": period, "timeoutSeconds": 5, "failureThreshold": 6 })
+    };
+    let default = json!({ "requests": { "cpu": "100m", "memory": "64Mi" }, "limits": { "memory": "1Gi" } });
+    json!({
+        "name": "proxy",
+        "image": image,
+        "command": ["/regent", "proxy"],
+        "args": arguments(database, proxy, is_ipv6),
+        "ports": [
+            { "name": "db", "containerPort": database.spec.engine.port() },
+            { "name": "status", "containerPort": STATUS_PORT },
+        ],
+        "readinessProbe": probe("/readyz", 2),
+        "livenessProbe": probe("/livez", 10),
+        "lifecycle": { "preStop": { "sleep": { "seconds": PRE_STOP_SECONDS } } },
+        "resources": proxy.resources.as_ref().map_or(default, |resources| json!(resources)),
+        "securityContext": {
+            "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": { "drop": ["ALL"] },
+        },
+        "volumeMounts": [{ "name": "credentials", "mountPath": CREDENTIALS, "readOnly": true }],
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+    })
+}
+
+fn arguments(database: &Database, proxy: &ProxySpec, is_ipv6: bool) -> Vec<String> {
+    let (cluster, service) = (plan::name(database), name(database));
+    let namespace = database.metadata.namespace.as_deref().unwrap_or_default();
+    let any = if is_ipv6 { "[::]" } else { "0.0.0.0" };
+    // The same three for any number of members: the proxy learns the others from the first that answers.
+    let agents = [0, 1, 2].map(|ordinal| format!("{cluster}-{ordinal}.{cluster}-peers.{namespace}.svc:{}", names::API_PORT));
+    let hosts = ["", ".svc", ".svc.cluster.local"].map(|suffix| format!("{service}.{namespace}{suffix}"));
+    let mut arguments = vec![
+        format!("--listen={any}:{}", database.spec.engine.port()),
+        format!("--status-listen={any}:{STATUS_PORT}"),
+        format!("--agent={}", agents.join(",")),
+        format!("--cacert={CREDENTIALS}/{AUTHORITY}"),
+        format!("--token-file={CREDENTIALS}/{PROXY_TOKEN}"),
+        format!("--tls-host={service},{}", hosts.join(",")),
+        "--log-format=json".to_owned(),
+    ];
+    arguments.extend(proxy.custom_settings.iter().map(|setting| format!("--custom-setting={setting}")));
+    arguments
+}
+
+fn selector(database: &Database) -> Value {
+    json!({ "matchLabels": { LABEL: plan::name(database) } })
+}
+
+fn labels(database: &Database) -> Value {
+    json!({ LABEL: plan::name(database), "app.kubernetes.io/name": "regent-proxy", names::MANAGED_BY: MAKER })
+}
+
+fn object(database: &Database, kind: Kind, spec: &Value) -> Object {
+    let name = name(database);
+    let metadata = json!({
+        "name": name, "namespace": database.metadata.namespace, "labels": labels(database),
+        "annotations": { MADE_OF: print(&spec.to_string()) }, "ownerReferences": [template::owner(database)],
+    });
+    let body = json!({ "apiVersion": kind.api_version(), "kind": kind.as_str(), "metadata": metadata, "spec": spec });
+    Object { kind, name, body }
+}

@@ -1,0 +1,51 @@
+use serde_json::json;
+
+use super::*;
+use crate::database::plan::tests::{database, healthy, made_of};
+
+const THURSDAY: &str = "2026-01-01T03:00:00Z";
+const SUNDAY: &str = "2026-01-04T03:00:00Z";
+
+fn shop(change: &Value) -> Database {
+    let mut spec = json!({ "engine": "postgres", "proxy": { "image": "regent:1" } });
+    json_patch::merge(&mut spec, change);
+    database(spec)
+}
+
+fn running() -> ObservedState {
+    let shop = shop(&json!({}));
+    let mut deployment = objects::deployment(&shop, shop.spec.proxy.as_ref().unwrap(), "regent:1", false);
+    deployment.body["status"] = json!({ "replicas": 2, "updatedReplicas": 2, "readyReplicas": 2 });
+    let all = [objects::network_policy(&shop), objects::service(&shop), objects::budget(&shop), deployment];
+    let objects = all.map(|object| (object.kind, object.body)).into();
+    let proxy = ObservedProxy { objects, published: Account::ALL.into(), ..ObservedProxy::default() };
+    ObservedState { proxy, ..healthy(&shop) }
+}
+
+#[test]
+fn maintenance_of_the_database_leaves_the_proxies_alone() {
+    let change = json!({
+        "cpu": "4", "memory": "8Gi", "storage": "1Ti", "members": 5, "version": "18", "image": "mirror/postgres",
+        "settings": { "work_mem": "8MB" }, "pod": { "spec": { "nodeSelector": { "disk": "fast" } } },
+    });
+    assert_eq!(plan(&shop(&change), &running(), THURSDAY), (vec![], Ok(())));
+}
+
+#[test]
+fn the_proxy_leaves_the_members_alone() {
+    assert_eq!(made_of(&shop(&json!({})), &running()), made_of(&shop(&json!({ "proxy": null })), &running()));
+}
+
+#[test]
+fn a_new_image_waits_for_the_maintenance_window() {
+    let upgraded = shop(&json!({ "restarts": "Sun 02:00-05:00", "proxy": { "image": "regent:2" } }));
+    assert_eq!(plan(&upgraded, &running(), THURSDAY), (vec![], Ok(())));
+    let (steps, _) = plan(&upgraded, &running(), SUNDAY);
+    assert!(matches!(&steps[..], [Step::Apply(object)] if object.body.to_string().contains("regent:2")), "{steps:?}");
+}
+
+#[test]
+fn a_stopped_database_has_no_proxy_pods() {
+    let (steps, _) = plan(&shop(&json!({ "running": false })), &running(), THURSDAY);
+    assert!(matches!(&steps[..], [Step::Apply(object)] if object.body["spec"]["replicas"] == 0), "{steps:?}");
+}
