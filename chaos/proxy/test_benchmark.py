@@ -51,7 +51,7 @@ def test_throughput_and_memory() -> None:
 
 
 def start_routes(stack: ExitStack, cluster: TlsCluster) -> dict[str, Route]:
-    ports, agent, proxy = cluster.first.ports, cluster.first.process, stack.enter_context(Proxy(cluster))
+    ports, agent, proxy = cluster.first.ports, cluster.first.process, stack.enter_context(Proxy(cluster, *cluster.proxy_flags))
     assert agent
     routes = {"direct": Route(ports["database"], None), "router": Route(ports["read_write"], agent.pid)}
     if POSTGRES:
@@ -105,7 +105,7 @@ def summarize(workload: str, name: str, samples: dict[str, list[Sample]]) -> dic
 def measure_memory(cluster: TlsCluster) -> dict[str, float]:
     """Uses a new proxy, which has no freed memory to reuse. Its first sessions load its code and do not count."""
     resident_kib = []
-    with Proxy(cluster) as proxy, ExitStack() as stack:
+    with Proxy(cluster, *cluster.proxy_flags) as proxy, ExitStack() as stack:
         for count in (CLIENTS, SESSIONS):
             for _ in range(count):
                 connection = cluster.connect(proxy.port)

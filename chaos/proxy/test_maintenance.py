@@ -23,7 +23,7 @@ def test_no_errors_in_switchovers_and_a_rolling_restart() -> None:
         cluster.config["drain_ms"] = 200
         cluster.prepare()
         ledger.create(cluster.db)
-        proxy = stack.enter_context(Proxy(cluster))
+        proxy = stack.enter_context(Proxy(cluster, *cluster.proxy_flags))
         clients = start_clients(stack, cluster, proxy.port)
         control = Pool(stack, "SQLAlchemy", cluster.first.ports["read_write"], " via a router (control)")
         ledger.wait_for_commits(cluster.db, [*clients, control])

@@ -14,7 +14,7 @@ import pytest
 from client import Client
 from cluster import Cluster
 from commands import CHAOS, run, wait_for
-from machine import ENGINE, PASSWORD, POSTGRES, directory, free_port
+from machine import ENGINE, PASSWORD, POSTGRES, USER, directory, free_port
 
 Command = list[str | Path]
 
@@ -31,9 +31,9 @@ def running(command: Sequence[str | Path], home: Path) -> Iterator[subprocess.Po
         process.wait(30)
 
 
-def self_sign(certificate: Path, key: Path) -> None:
-    algorithm = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
-    run("openssl", "req", "-x509", *algorithm, "-nodes", "-subj", "/CN=test", "-out", certificate, "-keyout", key)
+def create_certificate(certificate: Path, key: Path, *options: str | Path) -> None:
+    algorithm = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "365"]
+    run("openssl", "req", "-x509", *algorithm, *options, "-subj", f"/CN={certificate.stem}", "-out", certificate, "-keyout", key)
 
 
 class TlsCluster(Cluster):
@@ -42,17 +42,18 @@ class TlsCluster(Cluster):
         # sysbench reads its three TLS files from its working directory, by fixed names.
         self.certificates = directory()
         self.ca = self.certificates / "cacert.pem"
+        self.proxy_flags: list[str] = []
         if POSTGRES:
             self.database["client_rules"] = "hostssl all all all scram-sha-256\n"
 
     def prepare(self) -> None:
         """Starts the members, and fills the tables of pgbench and sysbench."""
-        # sysbench insists on a client certificate. MySQL generates one, and MariaDB trusts those of its root file system.
+        # sysbench insists on a client certificate, which the server must trust. MySQL generates one, but MariaDB does not.
         if ENGINE == "mariadb":
-            self_sign(self.certificates / "client-cert.pem", self.certificates / "client-key.pem")
-            run("install", "-D", self.certificates / "client-cert.pem", self.install.root / "usr/lib/ssl/cert.pem")
+            self.use_own_certificate()
         self.start()
-        self.ca.write_text(wait_for("the database CA", lambda: self.ctl("certs", "database-ca")))
+        if not self.ca.exists():
+            self.ca.write_text(wait_for("the database CA", lambda: self.ctl("certs", "database-ca")))
         primary = self.primary()
         if ENGINE == "mysql":
             for name in ("client-cert.pem", "client-key.pem"):
@@ -62,6 +63,16 @@ class TlsCluster(Cluster):
         else:
             self.db.sql("ALTER USER app REQUIRE SSL")
         run(*self.sysbench(primary.ports["database"], "oltp_read_only", "prepare"))
+
+    def use_own_certificate(self) -> None:
+        """Gives the servers, the proxy and sysbench the same certificate."""
+        ca, ca_key, cert, key = (self.certificates / f"{name}.pem" for name in ("cacert", "ca-key", "client-cert", "client-key"))
+        create_certificate(ca, ca_key)
+        extensions = ["-addext", "basicConstraints=CA:FALSE", "-addext", "subjectAltName=IP:127.0.0.1"]
+        create_certificate(cert, key, "-CA", ca, "-CAkey", ca_key, *extensions)
+        shutil.chown(key, USER)
+        self.database["server_settings"] |= {"ssl_ca": ca, "ssl_cert": cert, "ssl_key": key}
+        self.proxy_flags = [f"--tls-cert={cert}", f"--tls-key={key}"]
 
     def connect(self, port: int, tls: bool = True) -> psycopg.Connection[Any] | pymysql.connections.Connection:
         login: dict[str, Any] = {"host": "127.0.0.1", "port": port, "user": "app", "password": PASSWORD, "connect_timeout": 30}
@@ -100,7 +111,7 @@ class TlsCluster(Cluster):
         (home / "pgbouncer.ini").write_text(config + settings)
         (home / "userlist.txt").write_text(f'"app" "{PASSWORD}"\n')
         shutil.copy(self.ca, home / "database-ca.crt")
-        self_sign(home / "cert.pem", home / "key.pem")
+        create_certificate(home / "cert.pem", home / "key.pem")
         # PgBouncer refuses to run as root.
         run("chown", "-R", "nobody", home)
         with running(["pgbouncer", "--user=nobody", home / "pgbouncer.ini"], home) as process:
