@@ -42,13 +42,14 @@ def wait_for_commits(db: Client, applications: list[Application]) -> None:
     wait_for("commits of every client", has_committed, seconds=90, pause=0.3)
 
 
-def tally(requests: list[Request], copies: Counter[int]) -> dict[str, int]:
+def tally(requests: list[Request], copies: Counter[int], since_ms: int = 0) -> dict[str, int]:
+    """`since_ms` keeps a client's slow startup out of the longest request."""
     return {
         "requests": len(requests),
         "errors": sum(request.outcome != "committed" for request in requests),
         "lost": sum(request.outcome.startswith("committed") and copies[request.row] == 0 for request in requests),
         "duplicated": sum(copies[request.row] > 1 for request in requests),
-        "longest_ms": max(request.ended_ms - request.started_ms for request in requests),
+        "longest_ms": max(request.ended_ms - request.started_ms for request in requests if request.ended_ms > since_ms),
     }
 
 

@@ -88,7 +88,7 @@ def judge(
 ) -> None:
     rows = ledger.rows(db)
     copies, began_ms = Counter(row for row, _ in rows), dict(rows)
-    tallies = {client.name: ledger.tally(client.requests(), copies) for client in [*clients, control]}
+    tallies = {client.name: ledger.tally(client.requests(), copies, rounds[0].started_ms) for client in [*clients, control]}
     requests = [request for client in clients for request in client.requests()]
     errors = Counter(request.outcome for request in requests if request.outcome != "committed")
     pauses = [each.pause(requests, began_ms) for each in rounds]
