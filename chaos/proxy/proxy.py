@@ -85,7 +85,8 @@ def wait_for_replicas(cluster: Cluster) -> dict[str, Any]:
     def status() -> dict[str, Any]:
         view = json.loads(cluster.ctl("list", "-o", "json"))
         ready = view["phase"] == "serving" and all(m["server"] == "running" and not m["why_not"] for m in view["members"])
-        return view if ready else {}
+        # The Raft leadership soon leaves a new primary, and the next leader needs each member's report first.
+        return view if ready and view["leader"] not in (None, view["primary"]) else {}
 
     return wait_for("healthy replicas", status, pause=0.1)
 
