@@ -38,6 +38,11 @@ enum Command {
     #[command(after_help = "Examples:
   regent supervise --socket /run/regent/supervisor.sock --data-dir /var/lib/regent/db/data --run-dir /run/regent/db -- mysqld")]
     Supervise(SuperviseArgs),
+    /// Run a proxy that keeps client sessions open across a switchover.
+    #[command(after_help = "Examples:
+  regent proxy --agent 10.0.0.1:8008,10.0.0.2:8008 --cacert ca.pem --token-file proxy-token
+  regent proxy --agent db1:8008 --cacert ca.pem --token-file proxy-token --listen 0.0.0.0:5432 --tls-host db.example.org")]
+    Proxy(ProxyArgs),
     /// Archive the WAL or binlog while this member is primary, and take scheduled backups. `regent run` starts this process.
     Archive(archiver::Args),
     /// Create a CA and the agents' certificates, or add members to an existing CA.
@@ -138,6 +143,15 @@ struct AgentArgs {
 }
 
 #[derive(clap::Args)]
+struct ProxyArgs {
+    #[command(flatten)]
+    proxy: regent_proxy::Args,
+    /// Set the log format. RUST_LOG sets the log level.
+    #[arg(long, value_enum, default_value_t = LogFormat::Text, env = "REGENT_LOG_FORMAT")]
+    log_format: LogFormat,
+}
+
+#[derive(clap::Args)]
 struct SuperviseArgs {
     /// Listen for the agent on this Unix socket.
     #[arg(long)]
@@ -188,6 +202,7 @@ impl Command {
         match self {
             Self::Agent(_) | Self::Run(_) | Self::Restart => Reason::AgentFailed,
             Self::Supervise(_) => Reason::SupervisorFailed,
+            Self::Proxy(_) => Reason::ProxyFailed,
             Self::Check { .. } => Reason::ConfigInvalid,
             Self::Archive(_) | Self::Backup(_) | Self::Journal(_) | Self::Dispose(_) => Reason::BackupFailed,
             Self::Restore(_) | Self::Volume(_) => Reason::RestoreFailed,
@@ -228,6 +243,10 @@ fn main() -> ExitCode {
             Ok(()) => return run_supervisor(args),
             Err(error) => Err(error),
         },
+        Command::Proxy(args) => {
+            logs::start(args.log_format);
+            regent_proxy::run(args.proxy)
+        }
         Command::Archive(args) => archiver::run(&args),
         Command::Certs(args) => certs(&args),
         Command::Check { config } => check(&config),

@@ -11,15 +11,15 @@ ROOT = Path(__file__).resolve().parents[2]
 # From the bottom. A crate may use those of earlier lines only.
 CRATES = [
     "core sys logformat connlimit login client access console",
-    "supervisor certs doors journal",
-    "engine consensus api router kube ctl controller",
+    "supervisor certs doors journal proxyapi",
+    "engine consensus api router proxy kube ctl controller",
     "archive",
     "node",
     "runtime dataops",
     "regent",
 ]
 # These run away from the database, and use nothing else.
-CLIENTS = dict.fromkeys(("ctl", "controller"), ("access", "client", "certs", "console", "core", "journal", "sys"))
+CLIENTS = dict.fromkeys(("ctl", "controller"), ("access", "client", "certs", "console", "core", "journal", "proxyapi", "sys"))
 # The modules of `dataops`, by the same rule.
 FEATURES = [
     "command free_space progress server_version postgres_binaries",
@@ -56,9 +56,9 @@ def crate_faults() -> Iterator[str]:
         source = code(home.glob("src/**/*.rs"))
         for dependency in (each for each in package["dependencies"] if each["kind"] is None):
             used = short(dependency["name"])
-            # Some are listed only to pin a version.
+            # Some are listed only to pin a version or a feature. The library of md-5 has another name.
             if f"{dependency['rename'] or dependency['name']}::".replace("-", "_") not in source and not used.startswith(
-                ("openraft-", "k8s-openapi")
+                ("openraft-", "k8s-openapi", "flate2", "md-5")
             ):
                 yield f"{name} does not use {used}"
             if "path" in dependency and (layer(CRATES, used) >= layer(CRATES, name) or used not in CLIENTS.get(name, [used])):

@@ -154,6 +154,8 @@ reasons! {
         "Remove the cause that the message names, and retry.";
     UpgradeFailed: "`regent upgrade` failed, and no more specific code applies.",
         "Remove the cause that the message names, and retry.";
+    ProxyFailed: "`regent proxy` could not start.",
+        "Correct the option, file or address that the message names.";
     SetupFailed: "Creating certificates or preparing a pod failed, and no more specific code applies.",
         "Check the paths and permissions that the message names.";
 }

@@ -11,6 +11,7 @@ mod files;
 mod logs;
 mod messages;
 mod positions;
+mod proxy;
 mod raft;
 mod requests;
 mod rules;
@@ -30,7 +31,7 @@ pub struct Target {
 }
 
 /// All readers.
-pub const TARGETS: [Target; 18] = [
+pub const TARGETS: [Target; 21] = [
     Target { name: "positions", run: positions::run, seeds: positions::seeds },
     Target { name: "wal", run: files::wal, seeds: files::wal_seeds },
     Target { name: "relay", run: files::relay, seeds: files::relay_seeds },
@@ -49,6 +50,9 @@ pub const TARGETS: [Target; 18] = [
     Target { name: "origin", run: clients::origin, seeds: clients::seeds },
     Target { name: "first", run: clients::first, seeds: clients::seeds },
     Target { name: "words", run: words::run, seeds: words::seeds },
+    Target { name: "proxy_postgres", run: proxy::postgres, seeds: proxy::postgres_seeds },
+    Target { name: "proxy_mysql", run: proxy::mysql, seeds: proxy::mysql_seeds },
+    Target { name: "proxy_login", run: proxy::login, seeds: proxy::login_seeds },
 ];
 
 /// Texts as seeds.

@@ -1,0 +1,121 @@
+//! Requests to the agents.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail};
+use regent_client::{Connection, Method, Request};
+use regent_proxyapi::{LOGIN, Login, Proof, Verifier};
+use rustls::ClientConfig;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use zeroize::Zeroizing;
+
+use crate::args::Args;
+use crate::shared::lock;
+use crate::tls;
+use crate::topology::Route;
+
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const CACHED_ACCOUNTS_MAX: usize = 10_000;
+/// Limits the load that wrong passwords put on the agents.
+const CONCURRENT_LOOKUPS: usize = 2;
+
+/// A password, or a key that is derived from one.
+pub(crate) type Secret = Zeroizing<Vec<u8>>;
+
+pub(crate) struct Agents {
+    ca_file: PathBuf,
+    token_file: PathBuf,
+    /// A stale entry admits no client, because the server checks the key too.
+    verifiers: Mutex<HashMap<String, Verifier>>,
+    lookups: Semaphore,
+}
+
+impl Agents {
+    /// Fails if the token or the CA cannot be read.
+    pub(crate) fn new(args: &Args) -> anyhow::Result<Self> {
+        let (ca_file, token_file) = (args.cacert.clone(), args.token_file.clone());
+        let agents = Self { ca_file, token_file, verifiers: Mutex::default(), lookups: Semaphore::new(CONCURRENT_LOOKUPS) };
+        agents.credentials()?;
+        Ok(agents)
+    }
+
+    /// Read for each request, so a rotation needs no restart.
+    fn credentials(&self) -> anyhow::Result<(Arc<ClientConfig>, String)> {
+        let config = tls::agent_config(&tls::read_text(&self.ca_file)?).with_context(|| self.ca_file.display().to_string())?;
+        let text = tls::read_text(&self.token_file)?;
+        let token = text.lines().map(str::trim).find(|line| !line.is_empty());
+        Ok((config, token.with_context(|| format!("{} is empty", self.token_file.display()))?.to_owned()))
+    }
+
+    pub(crate) async fn call<T: DeserializeOwned>(
+        &self,
+        address: &str,
+        path: &str,
+        body: &impl Serialize,
+        limit: Duration,
+    ) -> anyhow::Result<T> {
+        let ((config, token), body) = (self.credentials()?, serde_json::to_value(body)?);
+        let connecting = Connection::open(address, Some((config.into(), tls::unchecked_name())));
+        let connection = timeout(REQUEST_TIMEOUT, connecting).await.context("cannot connect")??;
+        let request = Request { method: Method::POST, path, token: Some(&token), body: Some(&body) };
+        let reply = timeout(limit, connection.send(address, request)).await.context("no reply")??;
+        match reply.status.as_u16() {
+            200..300 => Ok(reply.json()?),
+            404 | 405 => bail!("this agent does not support proxies: upgrade it"),
+            _ => bail!("{}: {}", reply.status, reply.json::<Value>().unwrap_or_default()["error"].as_str().unwrap_or_default()),
+        }
+    }
+
+    /// Asks the primary's agent, and the others if that fails.
+    pub(crate) async fn call_any<T: DeserializeOwned>(
+        &self,
+        route: &Route,
+        path: &str,
+        body: &impl Serialize,
+    ) -> anyhow::Result<T> {
+        let others = route.agents.iter().filter(|agent| Some(*agent) != route.primary_agent.as_ref());
+        let agents: Vec<_> = route.primary_agent.iter().chain(others).collect();
+        let mut first_error = None;
+        for agent in agents {
+            match Box::pin(self.call(agent, path, body, REQUEST_TIMEOUT)).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => first_error.get_or_insert(error),
+            };
+        }
+        Err(first_error.unwrap_or_else(|| anyhow!("no agent answers")))
+    }
+
+    /// The key in a client's proof, with the account's verifier. `None` if the proof matches no verifier.
+    pub(crate) async fn recover_key(
+        &self,
+        route: &Route,
+        user: &str,
+        proof: Proof,
+    ) -> anyhow::Result<Option<(Secret, Verifier)>> {
+        let login = Login { user: user.to_owned(), proof };
+        let open = |verifier: Verifier| Some((Secret::new(verifier.recover_key(&login.proof)?), verifier));
+        let cached = || lock(&self.verifiers).get(user).cloned().and_then(open);
+        if let Some(found) = cached() {
+            return Ok(Some(found));
+        }
+        let _permit = self.lookups.acquire().await?;
+        // A pool opens many connections at once, and one lookup serves them all.
+        if let Some(found) = cached() {
+            return Ok(Some(found));
+        }
+        let Some(verifier) = self.call_any::<Option<Verifier>>(route, LOGIN, &login).await? else { return Ok(None) };
+        let mut verifiers = lock(&self.verifiers);
+        if verifiers.len() >= CACHED_ACCOUNTS_MAX {
+            verifiers.clear();
+        }
+        verifiers.insert(user.to_owned(), verifier.clone());
+        Ok(open(verifier))
+    }
+}

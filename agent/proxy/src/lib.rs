@@ -1,0 +1,48 @@
+//! `regent proxy`: keeps client sessions open across a switchover.
+//!
+//! ```text
+//!   agents ──► follow ──► topology ──► Route ──┐
+//!                                              ▼
+//!   client ◄──► relay + Tracker ◄──► server    session: hold, capture, log in again, restore
+//! ```
+//!
+//! * No request is sent twice, and no outcome is invented.
+//! * A session moves only with no open transaction, outstanding reply or partly sent message.
+//! * A session whose state cannot be restored is closed with a [`Cause`].
+//! * The server decides every login.
+//! * The proxy is no fence. Every hold expires by its own clock.
+//!
+//! The trackers and `topology` do no I/O.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+mod agents;
+mod args;
+mod error;
+mod follow;
+mod metrics;
+mod mysql;
+mod peer;
+mod postgres;
+mod protocol;
+mod random;
+mod relay;
+mod serve;
+mod session;
+mod shared;
+mod status;
+mod tls;
+mod topology;
+mod tracker;
+
+pub use args::Args;
+pub use error::Cause;
+pub use serve::run;
+
+/// The parsers, for the fuzzer. Not a stable interface.
+#[doc(hidden)]
+pub mod fuzzing {
+    pub use crate::mysql::{HandshakeResponse, MysqlTracker};
+    pub use crate::postgres::{PostgresTracker, ScramServer, Startup};
+    pub use crate::tracker::{Gate, Phase, Tracker};
+}

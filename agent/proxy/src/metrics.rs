@@ -1,0 +1,74 @@
+//! The proxy's Prometheus metrics.
+
+use prometheus::core::Collector;
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry, Result, TextEncoder};
+
+use crate::error::Cause;
+use crate::topology::Route;
+
+pub(crate) struct Metrics {
+    registry: Registry,
+    pub(crate) sessions: IntGauge,
+    pub(crate) held: IntGauge,
+    pub(crate) moved: IntCounter,
+    pub(crate) refused: IntCounter,
+    closed: IntCounterVec,
+    agents: IntGauge,
+    epoch: IntGauge,
+}
+
+/// Adds one to a gauge until it is dropped.
+pub(crate) struct Counted<'a>(&'a IntGauge);
+
+impl Metrics {
+    pub(crate) fn new() -> Result<Self> {
+        let registry = Registry::new();
+        let gauge = |name: &str, help: &str| register(&registry, IntGauge::new(name, help)?);
+        let counter = |name: &str, help: &str| register(&registry, IntCounter::new(name, help)?);
+        let closed = Opts::new("regent_proxy_closed_sessions_total", "Connections that the proxy closed.");
+        let closed = register(&registry, IntCounterVec::new(closed, &["reason"])?)?;
+        for cause in Cause::ALL {
+            closed.with_label_values(&[cause.label()]);
+        }
+        Ok(Self {
+            sessions: gauge("regent_proxy_sessions", "Sessions that are logged in.")?,
+            held: gauge("regent_proxy_held_sessions", "Sessions that wait for a primary.")?,
+            moved: counter("regent_proxy_moved_sessions_total", "Sessions that continued on a new connection.")?,
+            refused: counter("regent_proxy_refused_connections_total", "Connections beyond --max-connections.")?,
+            agents: gauge("regent_proxy_agents", "Agents that answer.")?,
+            epoch: gauge("regent_proxy_epoch", "The newest epoch.")?,
+            closed,
+            registry,
+        })
+    }
+
+    pub(crate) fn count_closed(&self, cause: Cause) {
+        self.closed.with_label_values(&[cause.label()]).inc();
+    }
+
+    pub(crate) fn show_route(&self, route: &Route) {
+        self.agents.set(route.agents.len() as i64);
+        self.epoch.set(route.token.1.0.cast_signed());
+    }
+
+    pub(crate) fn text(&self) -> Result<String> {
+        TextEncoder::new().encode_to_string(&self.registry.gather())
+    }
+}
+
+fn register<T: Collector + Clone + 'static>(registry: &Registry, metric: T) -> Result<T> {
+    registry.register(Box::new(metric.clone())).map(|()| metric)
+}
+
+impl<'a> Counted<'a> {
+    pub(crate) fn new(gauge: &'a IntGauge) -> Self {
+        gauge.inc();
+        Self(gauge)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
+}

@@ -1,0 +1,175 @@
+//! The protocol of MySQL and MariaDB.
+
+mod connection;
+mod effects;
+mod handshake;
+mod kill;
+mod ledger;
+mod lexer;
+mod login;
+mod reply;
+mod state;
+mod statements;
+mod tracker;
+mod variables;
+mod wire;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+pub use handshake::HandshakeResponse;
+use regent_connlimit::{Seat, Seats};
+use tokio::time::{sleep, timeout_at};
+pub use tracker::MysqlTracker;
+
+use self::connection::Connection;
+use self::handshake::Greeting;
+use self::kill::Registration;
+use self::login::Credential;
+use self::wire::Packets;
+use crate::error::{Cause, Error, Result};
+use crate::peer::Peer;
+use crate::protocol::Protocol;
+use crate::relay::Relay;
+use crate::shared::{Attachment, Shared};
+use crate::topology::Target;
+
+/// The server speaks first, so a client that says nothing occupies one of its connections. This many may do so.
+const SILENT_CLIENTS_MAX: usize = 32;
+/// After this time, such a client gives way to one that waits.
+const SILENCE: Duration = Duration::from_secs(3);
+
+/// What all MySQL and MariaDB sessions share.
+pub(crate) struct Common {
+    seats: Arc<Seats>,
+    connection_ids: kill::ConnectionIds,
+    user_variables: variables::NameCache,
+}
+
+pub(crate) struct Mysql {
+    shared: Arc<Shared>,
+    tracker: MysqlTracker,
+    /// That of the present server.
+    greeting: Greeting,
+    handshake: HandshakeResponse,
+    user: String,
+    /// `None` if the login cannot be repeated.
+    credential: Option<Credential>,
+    registration: Registration,
+}
+
+impl Default for Common {
+    fn default() -> Self {
+        let (connection_ids, user_variables) = Default::default();
+        Self { seats: Seats::new(SILENT_CLIENTS_MAX), connection_ids, user_variables }
+    }
+}
+
+impl Mysql {
+    async fn connect(shared: &Arc<Shared>, client: &mut Packets<'_>, from: IpAddr) -> Result<(Self, Attachment, Peer)> {
+        let (seat, deadline) = (shared.mysql.seats.enter(from), shared.hold_deadline());
+        let connecting = async {
+            timeout_at(deadline, seat.taken()).await.map_err(|_| Cause::NoPrimary)?;
+            shared.connect(None, deadline).await
+        };
+        let (attachment, mut server) = tokio::select! {
+            error = client.peer.closed() => return Err(error),
+            connected = connecting => connected?,
+        };
+        let accepting = Box::pin(Self::accept(shared, client, Packets::new(&mut server), &attachment.target, seat));
+        Ok((shared.within_epoch(attachment.target.token, accepting).await?, attachment, server))
+    }
+
+    async fn accept(
+        shared: &Arc<Shared>,
+        client: &mut Packets<'_>,
+        mut server: Packets<'_>,
+        target: &Target,
+        seat: Seat,
+    ) -> Result<Self> {
+        let first = server.read().await?;
+        let greeting = Greeting::parse(&first).inspect_err(|_| client.write(&first))?;
+        let registration = Registration::new(shared);
+        client.write(&greeting.for_client(registration.client_id, &target.trust));
+        let mut handshake = tokio::select! {
+            handshake = login::read_handshake(shared, client) => handshake?,
+            () = async { sleep(SILENCE).await; seat.overstay().await } => return Err(Error::ClientGone),
+        };
+        drop(seat);
+        login::send_handshake(&mut server, target, &handshake, client.peer.is_tls()).await?;
+        let user = String::from_utf8_lossy(&handshake.user).into_owned();
+        let (credential, ok) =
+            login::authenticate_client(shared, client, &mut server, &user, &mut handshake, greeting.nonce()).await?;
+        let mut tracker = MysqlTracker::new(&handshake, &greeting, &ok)?;
+        tracker.resolve_id = Some(registration.point_to(target.token, greeting.connection_id()));
+        client.write(&ok);
+        Ok(Self { shared: Arc::clone(shared), tracker, greeting, handshake, user, credential, registration })
+    }
+
+    fn connection<'a>(&self, relay: &'a mut Relay) -> Connection<'a> {
+        Connection::new(&mut relay.server, self.tracker.deprecate_eof, self.greeting.is_mariadb())
+    }
+}
+
+impl Protocol for Mysql {
+    type Tracker = MysqlTracker;
+    type State = state::State;
+
+    async fn log_in(shared: &Arc<Shared>, client: &mut Peer, from: IpAddr) -> Result<(Self, Attachment, Peer)> {
+        let mut client = Packets::new(client);
+        let result = Self::connect(shared, &mut client, from).await;
+        match &result {
+            Ok(_) | Err(Error::ClientGone | Error::Rejected { .. }) => {}
+            Err(Error::Close(cause)) => client.write_error(&cause.message()),
+            Err(error) => client.write_error(&format!("regent proxy: {error}")),
+        }
+        result
+    }
+
+    fn tracker(&mut self) -> &mut MysqlTracker {
+        &mut self.tracker
+    }
+
+    fn identity(&self) -> (&str, u64) {
+        (&self.user, self.greeting.connection_id().into())
+    }
+
+    /// Any query would change `ROW_COUNT()` and the warnings, so this asks only the tracker.
+    async fn inspect(&mut self, _: &mut Relay, _: u64) -> Result<()> {
+        let obstacle = self.credential.as_ref().map_or(Some(Cause::Login), |_| self.tracker.obstacle());
+        obstacle.map_or(Ok(()), |cause| Err(Error::Unmovable(cause)))
+    }
+
+    async fn capture(&mut self, relay: &mut Relay, occasion: u64) -> Result<Self::State> {
+        self.inspect(relay, occasion).await?;
+        self.tracker.ledger.lose_previous_result();
+        self.read_state(&mut self.connection(relay)).await
+    }
+
+    async fn restore(&mut self, relay: &mut Relay, target: &Arc<Target>, state: &Self::State) -> Result<()> {
+        let mut server = Packets::new(&mut relay.server);
+        let greeting = Greeting::parse(&server.read().await?)?;
+        if !greeting.is_same_series(&self.greeting) {
+            return Err(Cause::MajorVersion.into());
+        }
+        let credential = self.credential.as_ref().ok_or(Cause::Login)?;
+        let auth = credential.respond(&self.handshake.plugin, &greeting.nonce())?;
+        login::send_handshake(&mut server, target, &self.handshake.with_auth(auth), relay.client.is_tls()).await?;
+        login::authenticate_again(&mut server, credential).await?;
+        state.restore(&mut self.connection(relay), &mut self.tracker).await?;
+        self.tracker.resolve_id = Some(self.registration.point_to(target.token, greeting.connection_id()));
+        self.greeting = greeting;
+        Ok(())
+    }
+
+    fn write_refusal(message: &str, output: &mut BytesMut) {
+        wire::write_error(0, message, output);
+    }
+
+    /// Numbered as the reply to the client's next command.
+    fn write_retryable_error(message: &str, output: &mut BytesMut) {
+        wire::write_error(1, message, output);
+    }
+}

@@ -1,0 +1,49 @@
+//! Connection IDs for `KILL`.
+//!
+//! A driver cancels a query by the ID in its greeting. A server's ID would name another session on the next primary. Clients
+//! therefore get IDs that are far from the server's, and the tracker translates them.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+
+use crate::random;
+use crate::shared::{Shared, lock};
+use crate::topology::Token;
+
+/// Some drivers read the ID as a signed number, so IDs stay below twice this.
+pub(super) const FIRST_ID: u32 = 1 << 30;
+
+pub(super) type ConnectionIds = Mutex<HashMap<u32, Option<(Token, u32)>>>;
+/// Returns the server's ID for a client's, if that session is on the caller's server.
+pub(super) type Resolver = Box<dyn Fn(u32) -> Option<u32> + Send + Sync>;
+
+/// Reserves an ID until it is dropped.
+pub(super) struct Registration {
+    shared: Arc<Shared>,
+    pub(super) client_id: u32,
+}
+
+impl Registration {
+    /// The ID is random, so that other proxies are unlikely to have it.
+    pub(super) fn new(shared: &Arc<Shared>) -> Self {
+        let mut ids = lock(&shared.mysql.connection_ids);
+        let mut client_id = FIRST_ID + random::number() as u32 % (FIRST_ID / 2);
+        while ids.contains_key(&client_id) {
+            client_id += 1;
+        }
+        ids.insert(client_id, None);
+        Self { shared: Arc::clone(shared), client_id }
+    }
+
+    pub(super) fn point_to(&self, token: Token, server_id: u32) -> Resolver {
+        let shared = Arc::clone(&self.shared);
+        lock(&shared.mysql.connection_ids).insert(self.client_id, Some((token, server_id)));
+        Box::new(move |id| lock(&shared.mysql.connection_ids).get(&id)?.filter(|(other, _)| *other == token).map(|(_, id)| id))
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        lock(&self.shared.mysql.connection_ids).remove(&self.client_id);
+    }
+}

@@ -1,0 +1,227 @@
+//! What a session's statements have left behind on the server. Where an outcome is uncertain, the session counts as holding state.
+
+use std::collections::BTreeSet;
+
+use super::effects::{Effect, Effects, FOUND_ROWS, ROW_COUNT, Resource, SEQUENCE_VALUE, WARNINGS};
+use super::statements::{Context, Statements};
+use crate::error::Cause;
+
+const ENTRIES_MAX: usize = 256;
+const NAME_MAX: usize = 256;
+/// The table exists, is forbidden, is missing or is locked. The server counts such a statement, unlike one that its parser rejects.
+const EXECUTION_ERRORS: [u16; 4] = [1050, 1142, 1146, 1205];
+
+/// How a request ended.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Outcome {
+    pub(super) error: Option<u16>,
+    pub(super) warnings: u16,
+    /// The last row was a single 0, as from a `GET_LOCK` that timed out.
+    pub(super) returned_zero: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    pub(super) is_mariadb: bool,
+    pub(super) context: Context,
+    pub(super) statements: Statements,
+    resources: BTreeSet<Resource>,
+    user_locks: usize,
+    /// What [`Self::counters`] should add up to. A higher sum on the server reveals statements of stored programs.
+    pub(super) counted: u64,
+    /// The same for `Com_prepare_sql`.
+    pub(super) prepares: u64,
+    /// The variables that the session has set.
+    pub(super) assigned: BTreeSet<Vec<u8>>,
+    /// Lasts until the connection is reset.
+    pub(super) unmovable: Option<Cause>,
+    /// The last statement was `SET TRANSACTION`.
+    pub(super) transaction_follows: bool,
+    /// The results of earlier statements that the server no longer has.
+    lost: u8,
+    has_warnings: bool,
+    reads_results: bool,
+}
+
+impl Ledger {
+    pub(super) fn new(is_mariadb: bool, database: Option<Vec<u8>>) -> Self {
+        Self { is_mariadb, context: Context { database, ..Context::default() }, ..Self::default() }
+    }
+
+    /// MySQL has no counter for temporary tables alone.
+    pub(super) fn counters(&self) -> [&'static str; 3] {
+        [if self.is_mariadb { "Com_create_temporary_table" } else { "Com_create_table" }, "Com_lock_tables", "Com_ha_open"]
+    }
+
+    pub(super) fn obstacle(&self) -> Option<Cause> {
+        let held = self.resources.first().map(|resource| match resource {
+            Resource::TableLocks | Resource::BackupLock(_) => Cause::Lock,
+            Resource::TemporaryTable(..) => Cause::TemporaryTable,
+            Resource::Handler(_) => Cause::Cursor,
+            Resource::Variable(_) | Resource::NextTransaction => Cause::Setting,
+        });
+        let lock = (self.user_locks > 0).then_some(Cause::Lock);
+        self.unmovable.or(lock).or(held).or_else(|| self.statements.obstacle(&self.context))
+    }
+
+    pub(super) fn expects_follow_up(&self) -> bool {
+        self.reads_results || self.has_warnings
+    }
+
+    /// Fails for a statement that would get a wrong answer.
+    pub(super) fn check(&self, effects: &Effects) -> Result<(), Cause> {
+        if effects.reads & self.lost == 0 { Ok(()) } else { Err(Cause::PreviousResult) }
+    }
+
+    /// The proxy runs its own statements in the session.
+    pub(super) fn lose_previous_result(&mut self) {
+        self.lost |= ROW_COUNT | FOUND_ROWS | if self.has_warnings { WARNINGS } else { 0 };
+    }
+
+    /// The session continues on a connection with fresh counters.
+    pub(super) fn moved(&mut self) {
+        (self.counted, self.prepares) = (0, self.statements.named_count() as u64);
+        // No statement clears this, because the proxy cannot tell which sequences it advances.
+        self.lost |= if self.is_mariadb { SEQUENCE_VALUE } else { 0 };
+    }
+
+    pub(super) fn transaction_began(&mut self) {
+        self.resources.remove(&Resource::NextTransaction);
+    }
+
+    /// `request` is the whole command, where it may be needed again.
+    pub(super) fn apply(&mut self, effects: Effects, outcome: Outcome, request: Option<&[u8]>) {
+        self.lost &= !effects.writes;
+        self.has_warnings = outcome.error.is_some() || outcome.warnings > 0;
+        self.reads_results |= effects.reads != 0 || effects.counts_rows;
+        self.transaction_follows =
+            outcome.error.is_none() && effects.list.last() == Some(&Effect::Acquire(Resource::NextTransaction));
+        let is_single = effects.statements == 1;
+        for effect in effects.list {
+            match (effect, outcome.error) {
+                // The server is asked for these, which covers the statements that did run.
+                (Effect::Count(_) | Effect::Acquire(Resource::TemporaryTable(..)), _) if effects.is_compound => {}
+                (Effect::Use(_), _) if effects.is_compound => self.context.database = None,
+                (effect @ Effect::Acquire(Resource::TableLocks), _) if effects.is_compound => self.succeeded(effect, None),
+                _ if effects.is_compound => {}
+                (Effect::GetLock | Effect::ReleaseLock, None) if is_single && outcome.returned_zero => {}
+                (effect, None) => self.succeeded(effect, request.filter(|_| is_single)),
+                (effect @ Effect::Count(_), Some(code)) if is_single && EXECUTION_ERRORS.contains(&code) => {
+                    self.succeeded(effect, None)
+                }
+                (Effect::Prepare { name, .. }, Some(_)) if is_single => self.statements.deallocate(&name),
+                (_, Some(_)) if is_single => {}
+                (effect, Some(_)) => self.may_have_succeeded(effect),
+            }
+        }
+    }
+
+    fn may_have_succeeded(&mut self, effect: Effect) {
+        match effect {
+            Effect::Release(_) | Effect::ReleaseLock | Effect::ReleaseAllLocks | Effect::Count(_) | Effect::Deallocate(_) => {}
+            Effect::Use(_) => self.context.database = None,
+            effect => self.succeeded(effect, None),
+        }
+    }
+
+    fn succeeded(&mut self, effect: Effect, request: Option<&[u8]>) {
+        match effect {
+            Effect::Acquire(resource) => match self.qualify(resource) {
+                Some(resource) if self.resources.len() < ENTRIES_MAX => drop(self.resources.insert(resource)),
+                _ => self.unmovable = Some(Cause::UnknownState),
+            },
+            Effect::Release(resource) => drop(self.qualify(resource).map(|resource| self.resources.remove(&resource))),
+            Effect::GetLock => self.user_locks += 1,
+            Effect::ReleaseLock => self.user_locks = self.user_locks.saturating_sub(1),
+            Effect::ReleaseAllLocks => self.user_locks = 0,
+            Effect::Count(counter) => self.counted += u64::from(self.counters().contains(&counter)),
+            Effect::Rename if self.resources.iter().any(|resource| matches!(resource, Resource::TemporaryTable(..))) => {
+                self.unmovable = Some(Cause::TemporaryTable);
+            }
+            Effect::Use(database) => self.context.database = Some(database),
+            Effect::Assign(name) if self.assigned.len() < ENTRIES_MAX && name.len() <= NAME_MAX => self.assigned.extend([name]),
+            Effect::CharacterSet(value) => self.context.character_set = value,
+            Effect::SqlMode(value) => self.context.sql_mode = value,
+            Effect::Prepare { name, is_repeatable } if self.statements.named_count() < ENTRIES_MAX && name.len() <= NAME_MAX => {
+                self.prepares += 1;
+                self.statements.prepare_named(name, request.filter(|_| is_repeatable), &self.context);
+            }
+            Effect::Deallocate(name) => self.statements.deallocate(&name),
+            Effect::Assign(_) | Effect::Prepare { .. } => self.unmovable = Some(Cause::UnknownState),
+            Effect::Rename | Effect::Kill { .. } => {}
+        }
+    }
+
+    /// Adds the current database to a table's name. `None` if that is unknown, or a name is too long to be valid.
+    fn qualify(&self, resource: Resource) -> Option<Resource> {
+        match resource {
+            Resource::TemporaryTable(database, table) => {
+                let database = database.or_else(|| self.context.database.clone())?;
+                (database.len().max(table.len()) <= NAME_MAX).then_some(Resource::TemporaryTable(Some(database), table))
+            }
+            Resource::Handler(name) if name.len() > NAME_MAX => None,
+            other => Some(other),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs requests that are separated by `|`. One that starts with `!` fails.
+    fn after(script: &str) -> Ledger {
+        let mut ledger = Ledger::new(false, Some(b"app".to_vec()));
+        for request in script.split('|') {
+            let sql = request.trim_start_matches('!').as_bytes();
+            let outcome = Outcome { error: request.starts_with('!').then_some(1), ..Outcome::default() };
+            ledger.apply(Effects::of(sql, true), outcome, Some(sql));
+        }
+        ledger
+    }
+
+    #[test]
+    fn state_that_remains_is_an_obstacle() {
+        for (script, cause) in [
+            ("DO get_lock /**/ ('a', 0)", Cause::Lock),
+            ("SELECT 'it''s \\''; /*!40000 LOCK TABLES t READ */", Cause::Lock),
+            ("!LOCK TABLES t READ; nonsense; UNLOCK TABLES", Cause::Lock),
+            ("CREATE TEMPORARY TABLE t (a int)|USE other|DROP TABLE t", Cause::TemporaryTable),
+            ("CREATE TEMPORARY TABLE t (a int)|ALTER TABLE t RENAME u|DROP TABLE IF EXISTS t", Cause::TemporaryTable),
+            ("CREATE TEMPORARY TABLE t (a int)|CREATE PROCEDURE p() BEGIN DO 1; DROP TABLE t; END", Cause::TemporaryTable),
+            ("HANDLER t OPEN AS h", Cause::Cursor),
+            ("SET @a = IF(1, 2, 3), @@session.timestamp = 1", Cause::Setting),
+            ("SET @@transaction_isolation = 'SERIALIZABLE'", Cause::Setting),
+            ("PREPARE s FROM @text", Cause::PreparedStatement),
+            ("INSERT INTO t VALUES (1); PREPARE s FROM 'DO 1'", Cause::PreparedStatement),
+            ("PREPARE s FROM 'DO 1'|SET sql_mode = 'ANSI'", Cause::PreparedStatement),
+        ] {
+            assert_eq!(after(script).obstacle(), Some(cause), "{script}");
+        }
+    }
+
+    #[test]
+    fn state_that_is_gone_is_none() {
+        for script in [
+            "SELECT GET_LOCK('a', 0)|SELECT RELEASE_LOCK('a')",
+            "SELECT 'GET_LOCK(', `;LOCK TABLES` -- ; LOCK TABLES t READ",
+            "!LOCK TABLES missing READ",
+            "CREATE TEMPORARY TABLE IF NOT EXISTS `t``` (a int)|DROP TEMPORARY TABLE IF EXISTS u, app.`t```",
+            "SET timestamp = 1|SET timestamp = DEFAULT|SET @timestamp = 1",
+            "SET SESSION TRANSACTION READ ONLY|SET TRANSACTION READ WRITE|COMMIT",
+            "SET NAMES latin1|PREPARE s FROM 'DO 1'|SET NAMES latin1",
+            "PREPARE s FROM @text|DEALLOCATE PREPARE S",
+        ] {
+            assert_eq!(after(script).obstacle(), None, "{script}");
+        }
+    }
+
+    #[test]
+    fn a_result_that_the_proxy_has_overwritten_is_not_served() {
+        let mut ledger = after("UPDATE t SET a = 1");
+        ledger.lose_previous_result();
+        let is_served = |sql: &str| ledger.check(&Effects::of(sql.as_bytes(), true)).is_ok();
+        assert!(!is_served("SELECT ROW_COUNT()") && !is_served("DO 1; SELECT FOUND_ROWS()"));
+        assert!(is_served("SHOW WARNINGS") && is_served("DELETE FROM t; SELECT ROW_COUNT()"));
+    }
+}

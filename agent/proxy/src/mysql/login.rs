@@ -1,0 +1,183 @@
+//! Relays a client's login, and repeats it on later servers.
+
+use mysql_common::auth::plugins::caching_sha2_password;
+use mysql_common::auth::plugins::mysql_native_password::scramble_native;
+use mysql_common::io::ParseBuf;
+use regent_proxyapi::{Method, Proof};
+use socket2::SockRef;
+
+use super::handshake::{HandshakeResponse, NATIVE_PASSWORD, SSL_REQUEST};
+use super::wire::{self, EOF as AUTH_SWITCH, FAST_AUTH_OK, OK, Packets};
+use crate::agents::Secret;
+use crate::error::{Cause, Error, Result};
+use crate::shared::Shared;
+use crate::tls;
+use crate::topology::Target;
+
+const CACHING_SHA2: &[u8] = b"caching_sha2_password";
+/// With TLS, these two send the password itself.
+const SHA256_PASSWORD: &[u8] = b"sha256_password";
+const CLEAR_PASSWORD: &[u8] = b"mysql_clear_password";
+/// `caching_sha2_password` asks for the password itself.
+const FULL_AUTH: &[u8] = &[1, 4];
+
+pub(super) enum Credential {
+    /// Unless it is empty, the session has TLS.
+    Password(Secret),
+    Key(Method, Secret),
+}
+
+impl Credential {
+    pub(super) fn respond(&self, plugin: &[u8], nonce: &[u8]) -> Result<Secret> {
+        Ok(Secret::new(match (self, plugin) {
+            (Self::Key(method, key), _) if method_of(plugin) == Some(*method) => method.respond(key, nonce),
+            (Self::Password(password), NATIVE_PASSWORD) => scramble_native(nonce, password).map(Vec::from).unwrap_or_default(),
+            (Self::Password(password), CACHING_SHA2) => scramble_sha256(nonce, password).map(Vec::from).unwrap_or_default(),
+            (Self::Password(password), SHA256_PASSWORD | CLEAR_PASSWORD) => [&password[..], &[0]].concat(),
+            _ => return Err(Error::Login("the server asks for a password that the proxy has not seen".to_owned())),
+        }))
+    }
+}
+
+pub(super) async fn read_handshake(shared: &Shared, client: &mut Packets<'_>) -> Result<HandshakeResponse> {
+    let mut payload = client.read_unbuffered().await?;
+    if payload.len() == SSL_REQUEST {
+        // A driver that leaves Nagle's algorithm on waits for this acknowledgement before it starts TLS.
+        let _only_slower = client.peer.plain_socket().map(|socket| SockRef::from(socket).set_tcp_quickack(true));
+        shared.identity().await.accept(client.peer).await?;
+        payload = client.read().await?;
+    }
+    Ok(HandshakeResponse::parse(&payload).ok_or(Cause::Protocol)?.on_connection(client.peer.is_tls())?)
+}
+
+pub(super) async fn send_handshake(
+    server: &mut Packets<'_>,
+    target: &Target,
+    handshake: &HandshakeResponse,
+    use_tls: bool,
+) -> Result<()> {
+    let payload = handshake.encode();
+    if use_tls {
+        server.write(&payload[..SSL_REQUEST]);
+        tls::connect(server.peer, &target.trust).await?;
+    }
+    server.write(&payload);
+    Ok(())
+}
+
+/// Returns what a later login needs, and the server's OK. `handshake` ends up with the plugin that the server chose.
+pub(super) async fn authenticate_client(
+    shared: &Shared,
+    client: &mut Packets<'_>,
+    server: &mut Packets<'_>,
+    user: &str,
+    handshake: &mut HandshakeResponse,
+    mut nonce: Vec<u8>,
+) -> Result<(Option<Credential>, Vec<u8>)> {
+    let (is_tls, mut response, mut password) = (client.peer.is_tls(), std::mem::take(&mut handshake.auth), None);
+    let ok = loop {
+        let request = server.read().await?;
+        wire::check(&request).inspect_err(|_| client.write(&request))?;
+        match &request[..] {
+            [OK, ..] => break request,
+            // The next server's cache may lack the account, so the proxy asks for the password anyway.
+            FAST_AUTH_OK if is_tls => {
+                let is_accepted = |password: &Secret| scramble_sha256(&nonce, password).is_some_and(|own| own == response[..]);
+                password = Some(without_nul(&ask(client, FULL_AUTH).await?).into()).filter(is_accepted);
+            }
+            FAST_AUTH_OK => client.write(&request),
+            _ => {
+                let answer = ask(client, &request).await?;
+                server.write(&answer);
+                if let [AUTH_SWITCH, switch @ ..] = &request[..] {
+                    ((handshake.plugin, nonce), response) = (parse_switch(switch), answer);
+                } else if request == FULL_AUTH && is_tls {
+                    password = Some(without_nul(&answer).into());
+                }
+            }
+        }
+    };
+    let credential = match (password, method_of(&handshake.plugin)) {
+        (Some(password), _) => Some(Credential::Password(password)),
+        (None, Some(_)) if without_nul(&response).is_empty() => Some(Credential::Password(Secret::default())),
+        (None, Some(method)) => recover_key(shared, user, Proof { method, challenge: nonce, response: response.to_vec() }).await,
+        (None, None) => (is_tls && matches!(&handshake.plugin[..], SHA256_PASSWORD | CLEAR_PASSWORD))
+            .then(|| Credential::Password(without_nul(&response).into())),
+    };
+    Ok((credential, ok))
+}
+
+pub(super) async fn authenticate_again(server: &mut Packets<'_>, credential: &Credential) -> Result<()> {
+    loop {
+        let request = server.read().await?;
+        wire::check(&request)?;
+        match &request[..] {
+            [OK, ..] => return Ok(()),
+            FAST_AUTH_OK => {}
+            FULL_AUTH => server.write(&credential.respond(CLEAR_PASSWORD, &[])?),
+            [AUTH_SWITCH, switch @ ..] => {
+                let (plugin, nonce) = parse_switch(switch);
+                server.write(&credential.respond(&plugin, &nonce)?);
+            }
+            _ => return Err(Cause::Protocol.into()),
+        }
+    }
+}
+
+/// The server has accepted the client, so a failure only keeps the session from moving.
+async fn recover_key(shared: &Shared, user: &str, proof: Proof) -> Option<Credential> {
+    let method = proof.method;
+    let recovered = shared.agents.recover_key(&shared.route(), user, proof).await;
+    let recovered =
+        recovered.inspect_err(|error| tracing::warn!(user, error = format!("{error:#}"), "No agent can check the login"));
+    Some(Credential::Key(method, recovered.ok()??.0))
+}
+
+async fn ask(client: &mut Packets<'_>, request: &[u8]) -> Result<Secret> {
+    client.write(request);
+    Ok(client.read().await?.into())
+}
+
+fn scramble_sha256(nonce: &[u8], password: &[u8]) -> Option<[u8; 32]> {
+    caching_sha2_password::scramble_sha256(nonce.first_chunk()?, password)
+}
+
+fn method_of(plugin: &[u8]) -> Option<Method> {
+    match plugin {
+        NATIVE_PASSWORD => Some(Method::NativePassword),
+        CACHING_SHA2 => Some(Method::CachingSha2),
+        _ => None,
+    }
+}
+
+/// The plugin and the nonce of an `AuthSwitchRequest`.
+fn parse_switch(body: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    let mut input = ParseBuf(body);
+    (input.eat_null_str().to_vec(), without_nul(input.eat_all()))
+}
+
+fn without_nul(bytes: &[u8]) -> Vec<u8> {
+    bytes.strip_suffix(&[0]).unwrap_or(bytes).to_vec()
+}
+
+#[cfg(test)]
+mod tests {
+    use regent_proxyapi::Verifier;
+
+    use super::*;
+
+    #[test]
+    fn a_recovered_key_answers_like_the_password() {
+        let native = Verifier::parse("*2470C0C06DEE42FD1618BB99005ADCA2EC9D1E19").unwrap();
+        for (plugin, verifier) in [(NATIVE_PASSWORD, native), (CACHING_SHA2, Verifier::caching_sha2(b"password"))] {
+            let method = method_of(plugin).unwrap();
+            let answer =
+                |password: &str, nonce| Credential::Password(Secret::new(password.into())).respond(plugin, &[nonce; 20]).unwrap();
+            let recover = |password| {
+                verifier.recover_key(&Proof { method, challenge: vec![1; 20], response: answer(password, 1).to_vec() })
+            };
+            assert_eq!(method.respond(&recover("password").unwrap(), &[2; 20]), *answer("password", 2));
+            assert_eq!([recover("wrong"), recover("")], [None, None]);
+        }
+    }
+}

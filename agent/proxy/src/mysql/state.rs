@@ -1,0 +1,181 @@
+//! Reads a session's state from one server, and restores it on another.
+
+use std::collections::BTreeSet;
+
+use tokio::time::Instant;
+
+use super::connection::{Connection, quote, text};
+use super::ledger::Ledger;
+use super::statements::Statements;
+use super::variables::{self, Assignment};
+use super::wire::command::COM_INIT_DB;
+use super::{Mysql, MysqlTracker};
+use crate::error::{Cause, Error, Result};
+
+/// Reading from a table makes MariaDB clear the warnings of the restore.
+const IDENTITY: &str = "SELECT CAST(CURRENT_USER() AS BINARY), CAST(CURRENT_ROLE() AS BINARY), CAST(DATABASE() AS BINARY) \
+    FROM (SELECT 1) one LIMIT 1";
+/// The variable is privileged, global or read-only. It differed from the global value because that has changed since the login.
+const NOT_SETTABLE: [u16; 4] = [1227, 1229, 1238, 1621];
+
+pub(crate) struct State {
+    identity: Identity,
+    system_variables: Vec<Assignment>,
+    user_variables: Vec<Assignment>,
+}
+
+#[derive(PartialEq, Eq)]
+struct Identity {
+    account: String,
+    role: String,
+    database: String,
+}
+
+impl Identity {
+    async fn read(connection: &mut Connection<'_>) -> Result<Self> {
+        let response = connection.query(IDENTITY).await?;
+        // A procedure can begin a transaction and then fail, which the tracker cannot see.
+        if response.in_transaction {
+            return Err(Error::Unmovable(Cause::Transaction));
+        }
+        let Some([account, role, database]) = response.rows.first().map(Vec::as_slice) else {
+            return Err(Cause::Protocol.into());
+        };
+        Ok(Self { account: text(account)?.to_owned(), role: text(role)?.to_owned(), database: text(database)?.to_owned() })
+    }
+}
+
+impl Mysql {
+    pub(super) async fn read_state(&self, connection: &mut Connection<'_>) -> Result<State> {
+        let (ledger, idle_since) = (&self.tracker.ledger, Instant::now());
+        let identity = Identity::read(connection).await?;
+        let knows_database =
+            ledger.context.database.as_ref().is_some_and(|known| known.eq_ignore_ascii_case(identity.database.as_bytes()));
+        if !knows_database && ledger.statements.sources().next().is_some() {
+            return Err(Error::Unmovable(Cause::PreparedStatement));
+        }
+        check_stored_programs(connection, ledger).await?;
+        let names = variables::system_names(connection, &ledger.assigned).await?;
+        let system_variables = variables::read(connection, names).await?;
+        let names = variables::user_names(&self.shared, connection, self.greeting.connection_id(), idle_since).await?;
+        // In another character set, the name would mean another variable.
+        let is_utf8 = "SELECT @@character_set_client LIKE 'utf8%' LIMIT 1";
+        if !names.concat().is_ascii() && connection.number(is_utf8).await? != Some(1) {
+            return Err(Error::Unmovable(Cause::Setting));
+        }
+        let user_variables = variables::read(connection, names).await?;
+        // Only this finds the locks of stored programs without privileges. A session that had one must not continue.
+        if connection.number("SELECT CAST(RELEASE_ALL_LOCKS() AS BINARY) LIMIT 1").await? != Some(0) {
+            return Err(Error::Close(Cause::Lock));
+        }
+        Ok(State { identity, system_variables, user_variables })
+    }
+}
+
+/// Finds state that the tracker has not seen being made.
+async fn check_stored_programs(connection: &mut Connection<'_>, ledger: &Ledger) -> Result<()> {
+    const CLOCK: &str = "SELECT @@timestamp LIMIT 1";
+    let clock = connection.query(CLOCK).await?.rows;
+    let cause = if sum_counters(connection, &ledger.counters()).await? != ledger.counted {
+        Cause::TemporaryTable
+    } else if ledger.statements.named_count() > 0 && sum_counters(connection, &["Com_prepare_sql"]).await? != ledger.prepares {
+        Cause::PreparedStatement
+    } else if connection.query(CLOCK).await?.rows == clock {
+        Cause::Setting
+    } else {
+        return Ok(());
+    };
+    Err(Error::Unmovable(cause))
+}
+
+/// One query for each, because `SHOW` takes no `LIMIT`.
+async fn sum_counters(connection: &mut Connection<'_>, names: &[&str]) -> Result<u64> {
+    let mut sum = 0;
+    for name in names {
+        sum += connection
+            .number(&format!("SHOW SESSION STATUS LIKE '{name}'"))
+            .await?
+            .ok_or(Error::Unmovable(Cause::UnknownState))?;
+    }
+    Ok(sum)
+}
+
+impl State {
+    pub(super) async fn restore(&self, connection: &mut Connection<'_>, tracker: &mut MysqlTracker) -> Result<()> {
+        if let Some(option) = &tracker.option {
+            connection.command(option).await?;
+        }
+        // A variable may need the rights of the default role or of the session's, and setting one may change another.
+        let has_set = self.set_system_variables(connection, &BTreeSet::new()).await?;
+        let Identity { role, database, .. } = Identity::read(connection).await?;
+        if role != self.identity.role {
+            connection.query(&self.set_role(connection.is_mariadb)).await?;
+        }
+        if has_set {
+            self.set_system_variables(connection, &tracker.ledger.assigned).await?;
+        }
+        if !self.user_variables.is_empty() {
+            let assignments: Vec<_> = self.user_variables.iter().map(|(name, value)| format!("{name} = {value}")).collect();
+            connection.query(&format!("SET {}", assignments.join(", "))).await?;
+        }
+        let mut database = database.into_bytes();
+        prepare_again(connection, &mut tracker.ledger.statements, &mut database).await?;
+        change_database(connection, &mut database, self.identity.database.as_bytes()).await?;
+        if Identity::read(connection).await? != self.identity {
+            return Err(Error::Login("the account, role or database differs on the new primary".to_owned()));
+        }
+        tracker.ledger.moved();
+        Ok(())
+    }
+
+    /// Returns whether any variable differed. Those in `required` must be settable.
+    async fn set_system_variables(&self, connection: &mut Connection<'_>, required: &BTreeSet<Vec<u8>>) -> Result<bool> {
+        let names = self.system_variables.iter().map(|(name, _)| name.clone()).collect();
+        let present = variables::read(connection, names).await?;
+        let differing: Vec<_> = self.system_variables.iter().filter(|wanted| !present.contains(wanted)).collect();
+        for (name, value) in &differing {
+            let name = name.trim_start_matches('@');
+            match connection.query(&format!("SET SESSION {name} = {value}")).await {
+                Err(Error::Rejected { code, .. }) if NOT_SETTABLE.contains(&code) && !required.contains(name.as_bytes()) => {}
+                result => drop(result?),
+            }
+        }
+        Ok(!differing.is_empty())
+    }
+
+    /// MySQL reports its roles as SQL, and MariaDB as a bare name.
+    fn set_role(&self, is_mariadb: bool) -> String {
+        match self.identity.role.as_str() {
+            "" => "SET ROLE NONE".to_owned(),
+            role if is_mariadb => format!("SET ROLE {}", quote(role)),
+            roles => format!("SET ROLE {roles}"),
+        }
+    }
+}
+
+/// A statement stays bound to the database that was current when it was prepared.
+async fn prepare_again(connection: &mut Connection<'_>, statements: &mut Statements, database: &mut Vec<u8>) -> Result<()> {
+    let mut sources: Vec<_> = statements.sources().filter_map(|(id, source)| Some((id, source?))).collect();
+    // Those without a database come first, because a session cannot return to having none.
+    sources.sort_by_key(|(_, source)| &source.context.database);
+    let mut ids = Vec::new();
+    for (id, source) in sources {
+        change_database(connection, database, source.context.database.as_deref().unwrap_or_default()).await?;
+        match connection.command(&source.request).await {
+            Err(Error::Rejected { .. }) => return Err(Cause::PreparedStatement.into()),
+            response => ids.extend(id.zip(Some(response?.statement_id))),
+        }
+    }
+    for (id, server_id) in ids {
+        statements.get(id).ok_or(Cause::PreparedStatement)?.prepared_again(server_id);
+    }
+    Ok(())
+}
+
+async fn change_database(connection: &mut Connection<'_>, current: &mut Vec<u8>, wanted: &[u8]) -> Result<()> {
+    if current != wanted {
+        connection.command(&[&[COM_INIT_DB], wanted].concat()).await?;
+        wanted.clone_into(current);
+    }
+    Ok(())
+}

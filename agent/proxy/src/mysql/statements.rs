@@ -1,0 +1,157 @@
+//! A session's prepared statements. The client gets IDs from the proxy, because each server assigns its own.
+
+use std::collections::BTreeMap;
+
+use super::effects::Effects;
+use super::wire::command::{COM_STMT_BULK_EXECUTE, COM_STMT_EXECUTE};
+use crate::error::Cause;
+use crate::tracker::STATE_MAX;
+
+/// On MariaDB, this ID names the statement that was prepared last.
+const LAST_PREPARED: u32 = u32::MAX;
+
+/// What gives the text of a statement its meaning.
+#[derive(Clone, Default)]
+pub(super) struct Context {
+    /// Empty if there is none, and `None` if it is unknown.
+    pub(super) database: Option<Vec<u8>>,
+    pub(super) character_set: u64,
+    pub(super) sql_mode: u64,
+}
+
+/// How to prepare a statement again.
+pub(super) struct Source {
+    pub(super) request: Vec<u8>,
+    pub(super) context: Context,
+}
+
+#[derive(Default)]
+pub(super) struct Statement {
+    source: Option<Source>,
+    pub(super) effects: Effects,
+    pub(super) server_id: u32,
+    parameters: usize,
+    /// Clients send the parameters' types only when they change.
+    types: Vec<u8>,
+    server_has_types: bool,
+    pub(super) has_cursor: bool,
+    pub(super) has_long_data: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Statements {
+    /// The server's `max_prepared_stmt_count` bounds their number.
+    by_id: BTreeMap<u32, Statement>,
+    /// Those of the SQL statement `PREPARE`.
+    by_name: BTreeMap<Vec<u8>, Option<Source>>,
+    last_id: u32,
+    pub(super) last_prepared: Option<u32>,
+    /// The total size of the sources.
+    bytes: usize,
+}
+
+impl Statements {
+    /// An empty table that reuses no ID, so a stale handle gets an error.
+    pub(super) fn cleared(&self) -> Self {
+        Self { last_id: self.last_id, ..Self::default() }
+    }
+
+    /// Returns the ID for the client.
+    pub(super) fn prepare(
+        &mut self,
+        server_id: u32,
+        parameters: u16,
+        request: Option<&[u8]>,
+        effects: Effects,
+        context: &Context,
+    ) -> u32 {
+        let source = self.keep(request, context);
+        loop {
+            self.last_id = self.last_id % (LAST_PREPARED / 2) + 1;
+            if !self.by_id.contains_key(&self.last_id) {
+                break;
+            }
+        }
+        self.by_id.insert(
+            self.last_id,
+            Statement { source, effects, server_id, parameters: parameters.into(), ..Statement::default() },
+        );
+        *self.last_prepared.insert(self.last_id)
+    }
+
+    pub(super) fn prepare_named(&mut self, name: Vec<u8>, request: Option<&[u8]>, context: &Context) {
+        self.deallocate(&name);
+        let source = self.keep(request, context);
+        self.by_name.insert(name, source);
+    }
+
+    fn keep(&mut self, request: Option<&[u8]>, context: &Context) -> Option<Source> {
+        let request = request.filter(|request| self.bytes + request.len() <= STATE_MAX && context.database.is_some())?;
+        self.bytes += request.len();
+        Some(Source { request: request.to_vec(), context: context.clone() })
+    }
+
+    pub(super) fn named_count(&self) -> usize {
+        self.by_name.len()
+    }
+
+    pub(super) fn resolve(&self, id: u32) -> u32 {
+        self.last_prepared.filter(|_| id == LAST_PREPARED).unwrap_or(id)
+    }
+
+    pub(super) fn get(&mut self, id: u32) -> Option<&mut Statement> {
+        self.by_id.get_mut(&id)
+    }
+
+    pub(super) fn close(&mut self, id: u32) {
+        self.bytes -= self.by_id.remove(&id).and_then(|statement| statement.source).map_or(0, |source| source.request.len());
+    }
+
+    pub(super) fn deallocate(&mut self, name: &[u8]) {
+        self.bytes -= self.by_name.remove(name).flatten().map_or(0, |source| source.request.len());
+    }
+
+    /// Each statement's ID, unless it has a name instead, and its source if that was kept.
+    pub(super) fn sources(&self) -> impl Iterator<Item = (Option<u32>, Option<&Source>)> {
+        let numbered = self.by_id.iter().map(|(id, statement)| (Some(*id), statement.source.as_ref()));
+        numbered.chain(self.by_name.values().map(|source| (None, source.as_ref())))
+    }
+
+    pub(super) fn obstacle(&self, now: &Context) -> Option<Cause> {
+        if self.by_id.values().any(|statement| statement.has_cursor || statement.has_long_data) {
+            return Some(Cause::Cursor);
+        }
+        let means_the_same = |then: &Context| (then.character_set, then.sql_mode) == (now.character_set, now.sql_mode);
+        self.sources()
+            .any(|(_, source)| source.is_none_or(|source| !means_the_same(&source.context)))
+            .then_some(Cause::PreparedStatement)
+    }
+}
+
+impl Statement {
+    pub(super) fn prepared_again(&mut self, server_id: u32) {
+        (self.server_id, self.server_has_types) = (server_id, false);
+    }
+
+    /// Notes the types in the start of an execute command. If the server lacks them, returns that start with the types added.
+    pub(super) fn bind_types(&mut self, head: &[u8]) -> Option<Vec<u8>> {
+        let (flag_at, flag, types_at) = match *head.first().filter(|_| self.parameters > 0)? {
+            // The ID, the cursor type, the iteration count and the NULL bitmap come first.
+            COM_STMT_EXECUTE => (10 + self.parameters.div_ceil(8), 1, 11 + self.parameters.div_ceil(8)),
+            COM_STMT_BULK_EXECUTE => (5, 128, 7),
+            _ => return None,
+        };
+        let (start, rest) = head.split_at_checked(types_at)?;
+        if start[flag_at] & flag != 0 {
+            rest.get(..2 * self.parameters)?.clone_into(&mut self.types);
+            self.server_has_types = true;
+        }
+        if self.server_has_types || self.types.is_empty() {
+            return None;
+        }
+        self.server_has_types = true;
+        let mut rewritten = [start, &self.types, rest].concat();
+        rewritten[flag_at] |= flag;
+        Some(rewritten)
+    }
+}

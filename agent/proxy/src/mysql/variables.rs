@@ -1,0 +1,146 @@
+//! Finds a session's system and user variables, and reads their values as SQL literals.
+
+use std::collections::{BTreeSet, HashMap};
+
+use mysql_common::constants::{ColumnFlags, ColumnType};
+use regent_proxyapi::{USER_VARIABLES, UserVariables};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::connection::{Connection, Row, quote, text};
+use crate::agents::REQUEST_TIMEOUT;
+use crate::error::{Cause, Error, Result};
+use crate::shared::Shared;
+
+/// These move even if they have the global value, which may differ on the next server or may not exist.
+const ALWAYS: &[&str] = &[
+    "autocommit",
+    "character_set_client",
+    "character_set_connection",
+    "character_set_results",
+    "collation_connection",
+    "last_insert_id",
+    "sql_log_bin",
+    "sql_mode",
+    "time_zone",
+    "transaction_isolation",
+    "transaction_read_only",
+    "tx_isolation",
+    "tx_read_only",
+];
+/// These follow the current database or the server's progress.
+const NEVER: &[&str] = &[
+    "character_set_database",
+    "collation_database",
+    "gtid_binlog_pos",
+    "gtid_binlog_state",
+    "gtid_current_pos",
+    "gtid_executed",
+    "gtid_owned",
+    "gtid_purged",
+];
+const USER_VARIABLES_MAX: usize = 1000;
+
+/// A variable as SQL, with its `@` or `@@`, and its value as a literal.
+pub(super) type Assignment = (String, String);
+
+/// The agent's last list of user variables, and when it was requested. Sessions that wait together share one request.
+pub(super) type NameCache = Mutex<Option<(Instant, UserVariables)>>;
+
+/// The system variables that have to move, in alphabetical order. That puts a character set before its collation.
+pub(super) async fn system_names(connection: &mut Connection<'_>, assigned: &BTreeSet<Vec<u8>>) -> Result<Vec<String>> {
+    let (session, global) = (list(connection, "session").await?, list(connection, "global").await?);
+    let global: HashMap<_, _> = global.iter().filter_map(|row| row.split_first()).collect();
+    let mut names = Vec::new();
+    for (key, value) in session.iter().filter_map(|row| row.split_first()) {
+        let name = text(key)?;
+        let differs = global.get(key).is_some_and(|global| *global != value);
+        if (differs || ALWAYS.contains(&name) || assigned.contains(name.as_bytes())) && !NEVER.contains(&name) {
+            names.push(format!("@@{name}"));
+        }
+    }
+    names.sort();
+    if names.is_empty() { Err(Error::Unmovable(Cause::UnknownState)) } else { Ok(names) }
+}
+
+async fn list(connection: &mut Connection<'_>, scope: &str) -> Result<Vec<Row>> {
+    let schema = if connection.is_mariadb { "information_schema" } else { "performance_schema" };
+    let columns = "CAST(LOWER(variable_name) AS BINARY), CAST(variable_value AS BINARY)";
+    Ok(connection.query(&format!("SELECT {columns} FROM {schema}.{scope}_variables LIMIT 100000")).await?.rows)
+}
+
+/// All user variables, including those that triggers and procedures have set.
+pub(super) async fn user_names(
+    shared: &Shared,
+    connection: &mut Connection<'_>,
+    id: u32,
+    idle_since: Instant,
+) -> Result<Vec<String>> {
+    let names = if connection.is_mariadb {
+        let sql = "SELECT CAST(variable_name AS BINARY) FROM information_schema.user_variables LIMIT 100000";
+        let rows = connection.query(sql).await?.rows;
+        rows.iter().flatten().map(|name| text(name).ok().map(str::to_owned)).collect()
+    } else {
+        ask_agent(shared, id, idle_since).await
+    };
+    let names = names.filter(|names| names.len() <= USER_VARIABLES_MAX).ok_or(Error::Unmovable(Cause::UnknownState))?;
+    Ok(names.iter().map(|name| format!("@{}", quote(name))).collect())
+}
+
+/// MySQL lists user variables only for privileged accounts.
+async fn ask_agent(shared: &Shared, id: u32, idle_since: Instant) -> Option<Vec<String>> {
+    let mut cached = shared.mysql.user_variables.lock().await;
+    if cached.as_ref().is_none_or(|(requested, _)| *requested <= idle_since) {
+        let (agent, requested) = (shared.route().primary_agent?, Instant::now());
+        let listed = Box::pin(shared.agents.call(&agent, USER_VARIABLES, &serde_json::Map::new(), REQUEST_TIMEOUT)).await;
+        let listed =
+            listed.inspect_err(|error| tracing::warn!(agent, error = format!("{error:#}"), "Cannot list user variables"));
+        *cached = Some((requested, listed.unwrap_or_default()));
+    }
+    cached.as_ref()?.1.get(&id.into()).cloned()
+}
+
+pub(super) async fn read(connection: &mut Connection<'_>, names: Vec<String>) -> Result<Vec<Assignment>> {
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    // The first column of each variable is there for its type.
+    let columns: Vec<_> =
+        names.iter().map(|name| format!("{name} a, CAST({name} AS BINARY) b, CAST(COLLATION({name}) AS BINARY) c")).collect();
+    let response = connection.query(&format!("SELECT {} LIMIT 1", columns.join(", "))).await?;
+    let row = response.rows.first().filter(|row| row.len() == 3 * names.len()).ok_or(Cause::Protocol)?;
+    let mut assignments = Vec::new();
+    for ((name, values), column) in names.into_iter().zip(row.chunks(3)).zip(response.columns.iter().step_by(3)) {
+        let value = match &values[1] {
+            None => Some("NULL".to_owned()),
+            Some(value) if name.starts_with("@@") => system_literal(column.0, value),
+            Some(value) => user_literal(*column, value, text(&values[2])?),
+        };
+        assignments.push((name, value.ok_or(Error::Unmovable(Cause::Setting))?));
+    }
+    Ok(assignments)
+}
+
+fn system_literal(kind: ColumnType, value: &[u8]) -> Option<String> {
+    if kind.is_numeric_type() { plain(value).map(str::to_owned) } else { Some(format!("_utf8mb4 X'{}'", hex::encode(value))) }
+}
+
+/// A literal that gives the variable the same type again.
+fn user_literal((kind, flags): (ColumnType, ColumnFlags), value: &[u8], collation: &str) -> Option<String> {
+    if !kind.is_numeric_type() {
+        let character_set = plain(collation.as_bytes())?.split('_').next()?;
+        return Some(format!("_{character_set} X'{}' COLLATE {}", hex::encode(value), quote(collation)));
+    }
+    let number = plain(value)?;
+    Some(match kind {
+        ColumnType::MYSQL_TYPE_DOUBLE if !number.contains('e') => format!("{number}e0"),
+        ColumnType::MYSQL_TYPE_NEWDECIMAL if !number.contains('.') => format!("CAST({number} AS DECIMAL(65))"),
+        ColumnType::MYSQL_TYPE_LONGLONG if flags.contains(ColumnFlags::UNSIGNED_FLAG) => format!("CAST({number} AS UNSIGNED)"),
+        _ => number.to_owned(),
+    })
+}
+
+/// Text that needs no quotes.
+fn plain(value: &[u8]) -> Option<&str> {
+    str::from_utf8(value).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.+-".contains(&byte)))
+}

@@ -1,0 +1,200 @@
+//! A buffered connection to a client or a server.
+
+use std::future::{pending, poll_fn};
+use std::io::{self, ErrorKind};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsStream;
+use tokio_util::io::{poll_read_buf, poll_write_buf};
+
+use crate::error::{Cause, Error, Result};
+use crate::tracker::HEAD_MAX;
+
+/// The largest message of a login.
+pub(crate) const LOGIN_MAX: usize = 128 << 10;
+const SMALL_READ: usize = 2 << 10;
+const LARGE_READ: usize = 32 << 10;
+/// An idle session frees a buffer of this size.
+const IDLE_BUFFER_MAX: usize = 6 << 10;
+/// How long a client has to read its last message.
+const LINGER: Duration = Duration::from_secs(1);
+
+trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Io for T {}
+
+enum Stream {
+    Plain(TcpStream),
+    Tls(Box<TlsStream<TcpStream>>),
+    Closed(tokio::io::Empty),
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Side {
+    Client,
+    Server,
+}
+
+pub(crate) struct Peer {
+    side: Side,
+    stream: Stream,
+    pub(crate) input: BytesMut,
+    pub(crate) output: BytesMut,
+    read_size: usize,
+    /// TLS may hold bytes that have left `output`.
+    unflushed: bool,
+}
+
+impl Stream {
+    fn io(&mut self) -> Pin<&mut dyn Io> {
+        match self {
+            Self::Plain(stream) => Pin::new(stream),
+            Self::Tls(stream) => Pin::new(&mut **stream),
+            Self::Closed(stream) => Pin::new(stream),
+        }
+    }
+}
+
+impl Side {
+    fn gone(self, error: io::Error) -> Error {
+        match self {
+            Self::Client => Error::ClientGone,
+            Self::Server => Error::ServerGone(error),
+        }
+    }
+}
+
+impl Peer {
+    pub(crate) fn new(side: Side, stream: TcpStream) -> Self {
+        // A client whose host has died must lose its session and its locks.
+        let keepalive =
+            TcpKeepalive::new().with_time(Duration::from_secs(10)).with_interval(Duration::from_secs(3)).with_retries(3);
+        if let Err(error) = stream.set_nodelay(true).and_then(|()| SockRef::from(&stream).set_tcp_keepalive(&keepalive)) {
+            tracing::debug!(%error, "Cannot set socket options");
+        }
+        let (input, output) = Default::default();
+        Self { side, stream: Stream::Plain(stream), input, output, read_size: SMALL_READ, unflushed: false }
+    }
+
+    pub(crate) fn is_tls(&self) -> bool {
+        matches!(self.stream, Stream::Tls(_))
+    }
+
+    pub(crate) fn plain_socket(&self) -> Option<&TcpStream> {
+        if let Stream::Plain(stream) = &self.stream { Some(stream) } else { None }
+    }
+
+    /// Fails if unencrypted input is left over, which would pass for encrypted.
+    pub(crate) async fn start_tls<F, S>(&mut self, handshake: impl FnOnce(TcpStream) -> F) -> Result<()>
+    where
+        F: Future<Output = io::Result<S>>,
+        S: Into<TlsStream<TcpStream>>,
+    {
+        self.flush().await?;
+        let stream = std::mem::replace(&mut self.stream, Stream::Closed(tokio::io::empty()));
+        let (Stream::Plain(stream), true) = (stream, self.input.is_empty()) else { return Err(Cause::Protocol.into()) };
+        self.stream = Stream::Tls(Box::new(handshake(stream).await.map_err(|error| self.side.gone(error))?.into()));
+        Ok(())
+    }
+
+    pub(crate) fn has_room(&self) -> bool {
+        self.input.len() < HEAD_MAX
+    }
+
+    pub(crate) fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+        self.input.reserve(self.read_size);
+        Poll::Ready(match ready!(poll_read_buf(self.stream.io(), context, &mut self.input)) {
+            Ok(0) => Err(self.side.gone(ErrorKind::UnexpectedEof.into())),
+            Ok(count) => {
+                self.read_size = if count < SMALL_READ { SMALL_READ } else { LARGE_READ };
+                Ok(())
+            }
+            Err(error) => Err(self.side.gone(error)),
+        })
+    }
+
+    pub(crate) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+        let side = self.side;
+        while !self.output.is_empty() {
+            self.unflushed = true;
+            if ready!(poll_write_buf(self.stream.io(), context, &mut self.output)).map_err(|error| side.gone(error))? == 0 {
+                return Poll::Ready(Err(side.gone(ErrorKind::WriteZero.into())));
+            }
+        }
+        if self.unflushed {
+            ready!(self.stream.io().poll_flush(context)).map_err(|error| side.gone(error))?;
+            self.unflushed = false;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    pub(crate) async fn flush(&mut self) -> Result<()> {
+        poll_fn(|context| self.poll_flush(context)).await
+    }
+
+    /// Waits for more input. It writes meanwhile, so a long batch of requests cannot deadlock with its replies.
+    pub(crate) async fn read(&mut self) -> Result<()> {
+        poll_fn(|context| {
+            let _flushed = self.poll_flush(context)?;
+            self.poll_read(context)
+        })
+        .await
+    }
+
+    /// Waits until `input` has `count` bytes.
+    pub(crate) async fn fill(&mut self, count: usize) -> Result<()> {
+        while self.input.len() < count {
+            self.read().await?;
+        }
+        Ok(())
+    }
+
+    /// Reads no byte more than `count`, because a TLS handshake may follow.
+    pub(crate) async fn read_unbuffered(&mut self, count: usize) -> Result<Bytes> {
+        self.flush().await?;
+        let (mut bytes, side) = (vec![0; count], self.side);
+        self.stream.io().read_exact(&mut bytes).await.map_err(|error| side.gone(error))?;
+        Ok(bytes.into())
+    }
+
+    /// Buffers input until the connection ends.
+    pub(crate) async fn closed(&mut self) -> Error {
+        while self.has_room() {
+            if let Err(error) = self.read().await {
+                return error;
+            }
+        }
+        pending().await
+    }
+
+    pub(crate) fn shrink(&mut self) {
+        self.read_size = SMALL_READ;
+        for buffer in [&mut self.input, &mut self.output] {
+            if buffer.is_empty() && buffer.try_reclaim(IDLE_BUFFER_MAX) {
+                *buffer = BytesMut::new();
+            }
+        }
+    }
+
+    pub(crate) fn disconnect(&mut self) {
+        self.stream = Stream::Closed(tokio::io::empty());
+    }
+
+    /// Sends what is left. It discards input for a moment, because a reset could overtake the last message.
+    pub(crate) async fn close(&mut self) {
+        let _closes_anyway = timeout(LINGER, async {
+            if self.flush().await.is_ok() && self.stream.io().shutdown().await.is_ok() {
+                while self.read().await.is_ok() {
+                    self.input.clear();
+                }
+            }
+        })
+        .await;
+    }
+}

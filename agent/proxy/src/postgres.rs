@@ -1,0 +1,132 @@
+//! The PostgreSQL protocol.
+
+mod batch;
+mod cancel;
+mod custom_settings;
+mod login;
+mod scram;
+mod startup;
+mod state;
+mod tracker;
+mod wire;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+pub(crate) use custom_settings::is_custom_setting;
+pub use scram::ScramServer;
+pub use startup::Startup;
+pub use tracker::PostgresTracker;
+
+use self::cancel::{Backend, Registration};
+use self::login::Credential;
+use crate::error::{Cause, Error, Result};
+use crate::peer::Peer;
+use crate::protocol::Protocol;
+use crate::relay::Relay;
+use crate::shared::{Attachment, Shared};
+use crate::topology::Target;
+
+const ADMIN_SHUTDOWN: &str = "57P01";
+const CONNECTION_REJECTED: &str = "08004";
+
+/// What all PostgreSQL sessions share.
+#[derive(Default)]
+pub(crate) struct Common {
+    cancel_keys: cancel::Keys,
+    catalog: state::CatalogCache,
+}
+
+pub(crate) struct Postgres {
+    shared: Arc<Shared>,
+    tracker: PostgresTracker,
+    startup: Startup,
+    /// `None` if the login cannot be repeated.
+    credential: Option<Credential>,
+    cancel: Registration,
+}
+
+impl Postgres {
+    async fn accept(shared: &Arc<Shared>, client: &mut Peer) -> Result<(Self, Attachment, Peer)> {
+        let (packet, binding) = startup::negotiate(shared, client).await?;
+        if let Some(key) = cancel::requested_key(&packet) {
+            cancel::forward(shared, key, client.is_tls()).await;
+            return Err(Error::ClientGone);
+        }
+        let startup = Startup::parse(packet)?;
+        let (attachment, mut server) = tokio::select! {
+            error = client.closed() => return Err(error),
+            connected = shared.connect(None, shared.hold_deadline()) => connected?,
+        };
+        let target = Arc::clone(&attachment.target);
+        let login = Box::pin(async {
+            startup::send(&mut server, &target, &startup.packet, client.is_tls()).await?;
+            let credential = login::authenticate_client(shared, client, &mut server, &startup.user, binding).await?;
+            Ok((credential, login::read_welcome(&mut server, &mut client.output).await?))
+        });
+        let (credential, welcome) = shared.within_epoch(target.token, login).await?;
+        let mut tracker = PostgresTracker::new(&startup);
+        tracker.parameters = welcome.parameters;
+        let cancel = Registration::new(shared, Backend { target, key: welcome.cancel_key, held: false });
+        Ok((Self { shared: Arc::clone(shared), tracker, startup, credential, cancel }, attachment, server))
+    }
+}
+
+impl Protocol for Postgres {
+    type Tracker = PostgresTracker;
+    type State = state::State;
+
+    async fn log_in(shared: &Arc<Shared>, client: &mut Peer, _: IpAddr) -> Result<(Self, Attachment, Peer)> {
+        let result = Self::accept(shared, client).await;
+        match &result {
+            Ok(_) | Err(Error::ClientGone | Error::Rejected { .. }) => {}
+            Err(Error::Close(cause)) => Self::write_refusal(&cause.message(), &mut client.output),
+            Err(error) => Self::write_refusal(&format!("regent proxy: {error}"), &mut client.output),
+        }
+        result
+    }
+
+    fn tracker(&mut self) -> &mut PostgresTracker {
+        &mut self.tracker
+    }
+
+    fn identity(&self) -> (&str, u64) {
+        (&self.startup.user, self.cancel.backend_pid().into())
+    }
+
+    fn set_held(&self, held: bool) {
+        self.cancel.backend.send_modify(|backend| backend.held = held);
+    }
+
+    async fn inspect(&mut self, relay: &mut Relay, occasion: u64) -> Result<()> {
+        self.check_movable(relay, occasion).await.map(drop)
+    }
+
+    async fn capture(&mut self, relay: &mut Relay, occasion: u64) -> Result<Self::State> {
+        let custom_settings = self.check_movable(relay, occasion).await?;
+        self.read_state(relay, &custom_settings).await
+    }
+
+    async fn restore(&mut self, relay: &mut Relay, target: &Arc<Target>, state: &Self::State) -> Result<()> {
+        startup::send(&mut relay.server, target, &self.startup.packet, relay.client.is_tls()).await?;
+        login::authenticate_again(&mut relay.server, self.credential.as_ref().ok_or(Cause::Login)?).await?;
+        let mut welcome = login::read_welcome(&mut relay.server, &mut BytesMut::new()).await?;
+        if welcome.parameters.major_version() != self.tracker.parameters.major_version() {
+            return Err(Cause::MajorVersion.into());
+        }
+        state.restore(&mut relay.server, &mut welcome.parameters, self.tracker.unnamed_statement()).await?;
+        self.tracker.parameters.update(welcome.parameters, &mut relay.client.output);
+        self.tracker.moved();
+        self.cancel.backend.send_replace(Backend { target: Arc::clone(target), key: welcome.cancel_key, held: true });
+        Ok(())
+    }
+
+    fn write_refusal(message: &str, output: &mut BytesMut) {
+        wire::write_fatal(CONNECTION_REJECTED, message, output);
+    }
+
+    fn write_retryable_error(message: &str, output: &mut BytesMut) {
+        wire::write_fatal(ADMIN_SHUTDOWN, message, output);
+    }
+}

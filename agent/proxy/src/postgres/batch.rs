@@ -1,0 +1,114 @@
+//! The proxy's own requests in a client's session, sent in one round trip.
+
+use std::hash::{DefaultHasher, Hasher as _};
+
+use bytes::BytesMut;
+use fallible_iterator::FallibleIterator as _;
+use postgres_protocol::IsNull;
+use postgres_protocol::message::backend::Message;
+use postgres_protocol::message::frontend;
+
+use super::wire::{self, Frame, Parameters, request};
+use crate::error::{Cause, Error, Result, malformed};
+use crate::peer::Peer;
+use crate::tracker::STATE_MAX;
+
+/// A simple query would destroy the client's unnamed statement.
+pub(super) const OWN_STATEMENT: &str = "regent_proxy";
+/// In the binary format, `text` and `bytea` are their plain bytes whatever the session's settings.
+const BINARY: i16 = 1;
+
+pub(super) type Row = Vec<Option<Vec<u8>>>;
+
+pub(super) struct Batch(BytesMut);
+
+#[derive(Default)]
+pub(super) struct Replies {
+    /// The rows of each query.
+    pub(super) results: Vec<Vec<Row>>,
+    /// A hash of the replies to [`Batch::describe`].
+    pub(super) descriptions: u64,
+}
+
+impl Batch {
+    pub(super) fn new() -> Self {
+        let mut batch = Self(BytesMut::new());
+        batch.close_own();
+        batch
+    }
+
+    fn close_own(&mut self) {
+        frontend::close(b'S', OWN_STATEMENT, &mut self.0).expect("the name has no NUL");
+    }
+
+    /// The extended protocol rejects text with more than one statement.
+    pub(super) fn query(&mut self, sql: impl AsRef<[u8]>, values: &[&[u8]]) -> Result<(), Cause> {
+        self.prepare(OWN_STATEMENT.as_bytes(), sql.as_ref(), &[]);
+        let write = |value: &&[u8], output: &mut BytesMut| {
+            output.extend_from_slice(value);
+            Ok(IsNull::No)
+        };
+        frontend::bind("", OWN_STATEMENT, None, values, write, Some(BINARY), &mut self.0).map_err(malformed)?;
+        frontend::execute("", 0, &mut self.0).map_err(malformed)?;
+        self.close_own();
+        Ok(())
+    }
+
+    pub(super) fn prepare(&mut self, name: &[u8], sql: &[u8], types: &[u32]) {
+        let (count, types): (_, Vec<_>) =
+            ((types.len() as u16).to_be_bytes(), types.iter().flat_map(|oid| oid.to_be_bytes()).collect());
+        wire::write(request::PARSE, &[name, b"\0", sql, b"\0", &count, &types], &mut self.0);
+    }
+
+    pub(super) fn describe(&mut self, name: &[u8]) {
+        wire::write(request::DESCRIBE, &[b"S", name, b"\0"], &mut self.0);
+    }
+
+    pub(super) fn push(&mut self, message: &[u8]) {
+        self.0.extend_from_slice(message);
+    }
+
+    /// Leaves the session idle, even after an error of the server.
+    pub(super) async fn run(
+        mut self,
+        server: &mut Peer,
+        parameters: &mut Parameters,
+        to_client: &mut BytesMut,
+    ) -> Result<Replies> {
+        // After an error the server skips to the next `Sync`, so the last `Close` needs its own.
+        frontend::sync(&mut self.0);
+        self.close_own();
+        frontend::sync(&mut self.0);
+        server.output.extend_from_slice(&self.0);
+        let (mut results, mut rows, mut descriptions) = (Vec::new(), Vec::new(), DefaultHasher::new());
+        let (mut syncs, mut room, mut has_begun, mut rejected) = (2, STATE_MAX, false, None);
+        while syncs > 0 {
+            let frame = Frame::read(server, STATE_MAX).await?;
+            room = room.checked_sub(frame.0.len()).ok_or(Cause::UnknownState)?;
+            match frame.decode() {
+                Err(error @ Error::Rejected { .. }) => rejected = Some(error),
+                Err(error) => return Err(error),
+                Ok(Message::ParameterStatus(_)) => parameters.note(frame.body())?,
+                Ok(Message::NotificationResponse(_)) => to_client.extend_from_slice(&frame.0),
+                Ok(Message::NoticeResponse(_)) => {}
+                Ok(Message::CloseComplete) => has_begun = true,
+                // A reply to the client was still outstanding.
+                Ok(_) if !has_begun => return Err(Error::ServerGone(std::io::ErrorKind::InvalidData.into())),
+                Ok(Message::DataRow(row)) => {
+                    rows.push(
+                        row.ranges()
+                            .map(|range| Ok(range.map(|range| row.buffer()[range].to_vec())))
+                            .collect()
+                            .map_err(malformed)?,
+                    );
+                }
+                Ok(Message::CommandComplete(_)) => results.push(std::mem::take(&mut rows)),
+                Ok(Message::ParameterDescription(_) | Message::RowDescription(_)) => descriptions.write(&frame.0),
+                Ok(Message::ReadyForQuery(ready)) if ready.status() == b'I' => syncs -= 1,
+                Ok(Message::ParseComplete | Message::BindComplete | Message::NoData) => {}
+                Ok(_) => return Err(Cause::UnknownState.into()),
+            }
+        }
+        rejected.map_or_else(|| Ok(Replies { results, descriptions: descriptions.finish() }), Err)
+    }
+}

@@ -1,0 +1,272 @@
+//! Follows a PostgreSQL session. It changes no byte.
+//!
+//! The server answers each `Query`, `FunctionCall` and `Sync` with one `ReadyForQuery`. The session is at a boundary when all
+//! have been answered. Counting one too many only keeps a session from moving.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{Buf as _, BytesMut};
+use postgres_protocol::message::backend as reply;
+
+use super::custom_settings::Names;
+use super::startup::Startup;
+use super::wire::{HEADER, Parameters, header, request, split_string};
+use crate::error::Cause;
+use crate::tracker::{Gate, HEAD_MAX, Phase, Tracker, Window, pass};
+
+/// A longer unnamed statement is forgotten once it has been bound. Drivers parse it again for each use.
+const UNNAMED_KEPT_MAX: usize = 8 << 10;
+const NAMING_STATEMENTS_MAX: usize = 256;
+/// The server ignores the rest of a statement's name.
+const NAME_MAX: usize = 63;
+const SET_CONFIG_OID: [u8; 4] = 2078_u32.to_be_bytes();
+
+/// See the module's documentation.
+#[derive(Default)]
+pub struct PostgresTracker {
+    /// What is left of the current message in each direction.
+    request_left: usize,
+    reply_left: usize,
+    long_statement: Option<Window>,
+    unanswered: usize,
+    /// Messages of the extended protocol have been sent since the last `Sync`.
+    unsynced: bool,
+    in_transaction: bool,
+    copy: CopyIn,
+    /// Overrides the phase for good.
+    final_phase: Option<Phase>,
+    follow_ups: u8,
+    /// The last `Parse` of the unnamed statement, which the server does not list.
+    unnamed: Vec<u8>,
+    /// The client may believe in an unnamed statement that stayed on the old server.
+    lost_unnamed: bool,
+    unconfirmed_parses: usize,
+    /// The statements with parameters that name a setting.
+    naming_statements: BTreeMap<Vec<u8>, BTreeSet<u16>>,
+    pub(super) names: Names,
+    pub(super) parameters: Parameters,
+    pub(super) unmovable: Option<Cause>,
+}
+
+/// The server ignores a `Sync` during `COPY FROM STDIN`, and libpq sends one before it knows that a statement is a `COPY`.
+#[derive(Default)]
+struct CopyIn {
+    active: bool,
+    syncs_since_execute: usize,
+    /// The client did not wait for `CopyInResponse`, so its `Sync` may come after the data.
+    sent_early: bool,
+}
+
+impl PostgresTracker {
+    pub(super) fn new(startup: &Startup) -> Self {
+        let mut tracker = Self { final_phase: startup.is_replication.then_some(Phase::Replication), ..Self::default() };
+        tracker.names.add_all(&startup.packet);
+        tracker
+    }
+
+    /// A whole `Parse` message, or nothing.
+    pub(super) fn unnamed_statement(&self) -> &[u8] {
+        &self.unnamed
+    }
+
+    pub(super) fn moved(&mut self) {
+        self.lost_unnamed = self.unnamed.is_empty();
+    }
+
+    fn admits(&mut self, tag: u8, body: &[u8], gate: Gate) -> bool {
+        let needs_no_reply =
+            matches!(tag, request::COPY_DATA | request::COPY_DONE | request::COPY_FAIL | request::FLUSH | request::TERMINATE);
+        let is_follow_up = || {
+            let mut names = Names::default();
+            names.scan(body);
+            names.reads_sequence
+        };
+        needs_no_reply || self.unsynced || self.copy.active || gate.admits(self.phase(), &mut self.follow_ups, is_follow_up)
+    }
+
+    fn count_request(&mut self, tag: u8) -> Result<(), Cause> {
+        match tag {
+            request::SYNC if self.copy.active => {}
+            request::SYNC => {
+                (self.unanswered, self.unsynced) = (self.unanswered + 1, false);
+                self.copy.syncs_since_execute += 1;
+            }
+            request::QUERY | request::FUNCTION_CALL => {
+                (self.unanswered, self.unsynced, self.copy.syncs_since_execute) = (self.unanswered + 1, false, 0);
+            }
+            request::EXECUTE => (self.unsynced, self.copy.syncs_since_execute) = (true, 0),
+            request::PARSE | request::BIND | request::DESCRIBE | request::CLOSE => self.unsynced = true,
+            request::COPY_DATA | request::COPY_DONE | request::COPY_FAIL => {
+                self.copy.sent_early |= !self.copy.active && (self.unanswered > 0 || self.unsynced);
+                self.copy.active &= tag == request::COPY_DATA;
+            }
+            request::FLUSH => {}
+            request::TERMINATE => self.final_phase = Some(Phase::Quitting),
+            _ => return Err(Cause::Protocol),
+        }
+        Ok(())
+    }
+
+    /// Notes the state that the server cannot be asked for. `message` may be only the start of one.
+    fn inspect_request(&mut self, tag: u8, message: &[u8], is_whole: bool) {
+        let body = &message[HEADER..];
+        if !is_whole && matches!(tag, request::QUERY | request::PARSE) {
+            self.long_statement = Some(Window::default());
+        }
+        match tag {
+            request::QUERY => {
+                self.unnamed = Vec::new();
+                self.names.scan(body);
+            }
+            request::PARSE => self.inspect_parse(message, is_whole),
+            request::BIND => self.inspect_bind(body),
+            request::CLOSE => match body.strip_prefix(b"S") {
+                Some(b"\0") => self.unnamed = Vec::new(),
+                Some(name) => drop(self.naming_statements.remove(statement_name(name).0)),
+                None => {}
+            },
+            request::FUNCTION_CALL => self.names.computed |= body.starts_with(&SET_CONFIG_OID),
+            _ => {}
+        }
+    }
+
+    fn inspect_parse(&mut self, message: &[u8], is_whole: bool) {
+        let (name, sql) = statement_name(&message[HEADER..]);
+        self.unconfirmed_parses += 1;
+        if name.is_empty() {
+            self.lost_unnamed = false;
+            self.unnamed = if is_whole { message.to_vec() } else { Vec::new() };
+            self.naming_statements.remove(name);
+        }
+        let parameters = self.names.scan_with_parameters(sql);
+        if !parameters.is_empty() {
+            if self.naming_statements.len() < NAMING_STATEMENTS_MAX {
+                self.naming_statements.entry(name.to_vec()).or_default().extend(parameters);
+            } else {
+                self.names.computed = true;
+            }
+        }
+    }
+
+    fn inspect_bind(&mut self, body: &[u8]) {
+        let (statement, values) = statement_name(split_string(body).1);
+        if statement.is_empty() && self.unnamed.len() > UNNAMED_KEPT_MAX {
+            self.unnamed = Vec::new();
+        }
+        if let Some(numbers) = self.naming_statements.get(statement) {
+            self.names.computed |= add_bound_names(values, numbers, &mut self.names).is_none();
+        }
+    }
+
+    fn inspect_reply(&mut self, tag: u8, body: &[u8]) -> Result<(), Cause> {
+        match tag {
+            reply::READY_FOR_QUERY_TAG => self.ready(body != b"I"),
+            reply::PARSE_COMPLETE_TAG => self.unconfirmed_parses = self.unconfirmed_parses.saturating_sub(1),
+            reply::COPY_IN_RESPONSE_TAG if !self.copy.sent_early => {
+                let ignored = std::mem::take(&mut self.copy.syncs_since_execute);
+                self.unanswered = self.unanswered.saturating_sub(ignored);
+                self.unsynced |= ignored > 0;
+                self.copy.active = true;
+            }
+            reply::ERROR_RESPONSE_TAG => self.copy.active = false,
+            reply::PARAMETER_STATUS_TAG => self.parameters.note(body)?,
+            reply::COMMAND_COMPLETE_TAG if body == b"LOAD\0" => self.unmovable = Some(Cause::Setting),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn ready(&mut self, in_transaction: bool) {
+        match self.unanswered.checked_sub(1) {
+            Some(left) => self.unanswered = left,
+            None => self.unmovable = Some(Cause::UnknownState),
+        }
+        self.in_transaction = in_transaction;
+        if self.unanswered == 0 && !self.unsynced {
+            self.copy = CopyIn::default();
+            if std::mem::take(&mut self.unconfirmed_parses) > 0 {
+                self.unnamed = Vec::new();
+            }
+        }
+    }
+}
+
+impl Tracker for PostgresTracker {
+    fn client_data(&mut self, input: &mut BytesMut, output: &mut BytesMut, gate: Gate) -> Result<(), Cause> {
+        while !input.is_empty() {
+            if self.request_left == 0 {
+                let Some((tag, size)) = header(input)? else { break };
+                let Some(head) = input.get(..if tag == request::COPY_DATA { HEADER } else { size.min(HEAD_MAX) }) else { break };
+                if !self.admits(tag, &head[HEADER..], gate) {
+                    break;
+                }
+                if self.lost_unnamed && tag == request::BIND && split_string(&head[HEADER..]).1.starts_with(&[0]) {
+                    return Err(Cause::PreparedStatement);
+                }
+                self.count_request(tag)?;
+                self.inspect_request(tag, head, head.len() == size);
+                self.request_left = size;
+            }
+            let piece = pass(&mut self.request_left, input, output);
+            if let Some(window) = &mut self.long_statement {
+                self.names.scan(window.slide(piece));
+                self.long_statement.take_if(|_| self.request_left == 0);
+            }
+        }
+        Ok(())
+    }
+
+    fn server_data(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> Result<(), Cause> {
+        while !input.is_empty() {
+            if self.reply_left == 0 {
+                let Some((tag, size)) = header(input)? else { break };
+                let is_read =
+                    matches!(tag, reply::READY_FOR_QUERY_TAG | reply::PARAMETER_STATUS_TAG | reply::COMMAND_COMPLETE_TAG);
+                let Some(body) = input.get(HEADER..if is_read { size.min(HEAD_MAX) } else { HEADER }) else { break };
+                self.inspect_reply(tag, body)?;
+                self.reply_left = size;
+            }
+            pass(&mut self.reply_left, input, output);
+        }
+        Ok(())
+    }
+
+    fn phase(&self) -> Phase {
+        match self.final_phase {
+            Some(phase) => phase,
+            None if self.unanswered > 0 || self.unsynced || self.request_left > 0 || self.reply_left > 0 => Phase::Busy,
+            None if self.in_transaction => Phase::InTransaction,
+            None => Phase::Idle,
+        }
+    }
+
+    fn expects_follow_up(&self) -> bool {
+        self.names.reads_sequence
+    }
+}
+
+fn statement_name(bytes: &[u8]) -> (&[u8], &[u8]) {
+    let (name, rest) = split_string(bytes);
+    (&name[..name.len().min(NAME_MAX)], rest)
+}
+
+/// Reads the parameters of a `Bind`. `None` if they end too early.
+fn add_bound_names(mut bind: &[u8], numbers: &BTreeSet<u16>, names: &mut Names) -> Option<()> {
+    let formats = usize::from(bind.try_get_u16().ok()?);
+    bind.split_off(..2 * formats)?;
+    if bind.try_get_u16().ok()? < *numbers.last()? {
+        return None;
+    }
+    for number in 1..=*numbers.last()? {
+        // NULL has the length -1.
+        let length = usize::try_from(bind.try_get_i32().ok()?).unwrap_or(0);
+        let value = bind.split_off(..length)?;
+        if numbers.contains(&number) {
+            names.add(value);
+        }
+    }
+    Some(())
+}
+
+#[cfg(test)]
+mod tests;

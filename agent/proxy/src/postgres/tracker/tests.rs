@@ -1,0 +1,76 @@
+use super::*;
+use crate::postgres::wire::write;
+
+/// Each word is a tag and a body.
+fn messages(script: &str) -> BytesMut {
+    let mut bytes = BytesMut::new();
+    script.split(' ').for_each(|word| write(word.as_bytes()[0], &[&word.as_bytes()[1..]], &mut bytes));
+    bytes
+}
+
+impl PostgresTracker {
+    /// Returns what the gate has kept.
+    fn client(&mut self, script: &str, gate: Gate) -> BytesMut {
+        let mut input = messages(script);
+        self.client_data(&mut input, &mut BytesMut::new(), gate).unwrap();
+        input
+    }
+
+    fn exchange(&mut self, requests: &str, replies: &str) -> Phase {
+        self.client(requests, Gate::Open);
+        self.server_data(&mut messages(replies), &mut BytesMut::new()).unwrap();
+        self.phase()
+    }
+}
+
+#[test]
+fn a_pipeline_stops_after_its_next_sync() {
+    let mut tracker = PostgresTracker::default();
+    assert_eq!(tracker.exchange("B E S B E", "2 C ZI"), Phase::Busy);
+    assert_eq!(tracker.client("B E S B E S", Gate::FinishTransaction), messages("B E S"));
+    assert_eq!(tracker.exchange("H", "2 C 2 C ZI"), Phase::Idle);
+}
+
+#[test]
+fn a_transaction_may_finish_until_the_gate_closes() {
+    let mut tracker = PostgresTracker::default();
+    assert_eq!(tracker.exchange("QBEGIN", "C ZT"), Phase::InTransaction);
+    assert_eq!(tracker.client("QCOMMIT", Gate::FinishRequest), messages("QCOMMIT"));
+    assert_eq!(tracker.client("QCOMMIT QBEGIN", Gate::FinishTransaction), messages("QBEGIN"));
+}
+
+#[test]
+fn every_way_to_copy_ends_at_a_boundary() {
+    for (start, started, end, ended) in [
+        ("Q", "G", "d c", "C ZI"),
+        ("P B E S", "1 2 G", "d c S", "C ZI"),
+        ("P B E S", "1 2 G E", "d f S", "ZI"),
+        ("P B E", "1 2 G", "S d c S", "C ZI"),
+        ("P B E d c S", "1 2 G", "H", "C ZI"),
+    ] {
+        let mut tracker = PostgresTracker::default();
+        assert_eq!([tracker.exchange(start, started), tracker.exchange(end, ended)], [Phase::Busy, Phase::Idle], "{start}");
+        assert_eq!(tracker.unmovable, None);
+    }
+}
+
+#[test]
+fn only_an_unnamed_statement_that_the_server_has_is_kept() {
+    let mut tracker = PostgresTracker::default();
+    tracker.exchange("P\0good S", "1 ZI");
+    assert_eq!(tracker.unnamed_statement(), messages("P\0good"));
+    tracker.exchange("P\0bad S", "E ZI");
+    assert!(tracker.unnamed_statement().is_empty());
+}
+
+#[test]
+fn a_setting_at_the_end_of_a_long_statement_is_found_with_a_bounded_buffer() {
+    let (mut tracker, mut input) = (PostgresTracker::default(), BytesMut::new());
+    let query = messages(&format!("Q{};SET\tapp.tenant=1", "-".repeat(HEAD_MAX + 9)));
+    for piece in query.chunks(7) {
+        input.extend_from_slice(piece);
+        tracker.client_data(&mut input, &mut BytesMut::new(), Gate::Open).unwrap();
+        assert!(input.len() < HEAD_MAX);
+    }
+    assert!(tracker.names.known.contains(&b"app.tenant"[..]));
+}

@@ -1,0 +1,119 @@
+//! Message framing, and the messages that `postgres-protocol` lacks: those that a server writes, and text that is not UTF-8.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf as _, BufMut as _, BytesMut};
+use fallible_iterator::FallibleIterator as _;
+use postgres_protocol::message::backend::{Header, Message, PARAMETER_STATUS_TAG};
+
+use crate::error::{Cause, Error, Result, malformed};
+use crate::peer::Peer;
+
+/// The tag and the length.
+pub(super) const HEADER: usize = 5;
+/// The server's own limit.
+const MESSAGE_MAX: usize = 1 << 30;
+const PARAMETERS_MAX: usize = 256;
+
+/// The tags of a client's messages.
+pub(super) mod request {
+    pub(crate) const BIND: u8 = b'B';
+    pub(crate) const CLOSE: u8 = b'C';
+    pub(crate) const COPY_DATA: u8 = b'd';
+    pub(crate) const COPY_DONE: u8 = b'c';
+    pub(crate) const COPY_FAIL: u8 = b'f';
+    pub(crate) const DESCRIBE: u8 = b'D';
+    pub(crate) const EXECUTE: u8 = b'E';
+    pub(crate) const FLUSH: u8 = b'H';
+    pub(crate) const FUNCTION_CALL: u8 = b'F';
+    pub(crate) const PARSE: u8 = b'P';
+    pub(crate) const PASSWORD: u8 = b'p';
+    pub(crate) const QUERY: u8 = b'Q';
+    pub(crate) const SYNC: u8 = b'S';
+    pub(crate) const TERMINATE: u8 = b'X';
+}
+
+/// A whole message.
+pub(super) struct Frame(pub(super) Vec<u8>);
+
+/// The values of `ParameterStatus` messages.
+#[derive(Default)]
+pub(super) struct Parameters(BTreeMap<Vec<u8>, Vec<u8>>);
+
+/// The tag and the total size of the first message.
+pub(super) fn header(input: &[u8]) -> Result<Option<(u8, usize)>, Cause> {
+    let Some(header) = Header::parse(input).map_err(malformed)? else { return Ok(None) };
+    let length = usize::try_from(header.len()).ok().filter(|length| *length <= MESSAGE_MAX).ok_or(Cause::Protocol)?;
+    Ok(Some((header.tag(), length + 1)))
+}
+
+/// Splits at the first NUL.
+pub(super) fn split_string(bytes: &[u8]) -> (&[u8], &[u8]) {
+    bytes.iter().position(|byte| *byte == 0).map_or((bytes, &[]), |end| (&bytes[..end], &bytes[end + 1..]))
+}
+
+pub(super) fn write(tag: u8, parts: &[&[u8]], output: &mut BytesMut) {
+    output.put_u8(tag);
+    output.put_u32(parts.iter().map(|part| part.len() as u32).sum::<u32>() + 4);
+    parts.iter().for_each(|part| output.put_slice(part));
+}
+
+pub(super) fn write_fatal(sqlstate: &str, message: &str, output: &mut BytesMut) {
+    write(b'E', &[b"SFATAL\0VFATAL\0C", sqlstate.as_bytes(), b"\0M", message.as_bytes(), b"\0\0"], output);
+}
+
+impl Frame {
+    pub(super) async fn read(peer: &mut Peer, limit: usize) -> Result<Self> {
+        peer.fill(HEADER).await?;
+        let (_, size) = header(&peer.input)?.filter(|(_, size)| *size <= limit).ok_or(Cause::Protocol)?;
+        peer.fill(size).await?;
+        let frame = Self(peer.input[..size].to_vec());
+        peer.input.advance(size);
+        Ok(frame)
+    }
+
+    pub(super) fn tag(&self) -> u8 {
+        self.0[0]
+    }
+
+    pub(super) fn body(&self) -> &[u8] {
+        &self.0[HEADER..]
+    }
+
+    /// Decodes a server's message. An `ErrorResponse` becomes an error.
+    pub(super) fn decode(&self) -> Result<Message> {
+        match Message::parse(&mut self.0[..].into()).map_err(malformed)?.ok_or(Cause::Protocol)? {
+            Message::ErrorResponse(error) => {
+                let field = error.fields().find(|field| Ok(field.type_() == b'M')).map_err(malformed)?.ok_or(Cause::Protocol)?;
+                Err(Error::Rejected { code: 0, message: String::from_utf8_lossy(field.value_bytes()).into_owned() })
+            }
+            message => Ok(message),
+        }
+    }
+}
+
+impl Parameters {
+    pub(super) fn note(&mut self, body: &[u8]) -> Result<(), Cause> {
+        let (name, rest) = split_string(body);
+        self.0.insert(name.to_vec(), split_string(rest).0.to_vec());
+        if self.0.len() > PARAMETERS_MAX { Err(Cause::Protocol) } else { Ok(()) }
+    }
+
+    pub(super) fn get(&self, name: &str) -> &[u8] {
+        self.0.get(name.as_bytes()).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn major_version(&self) -> Option<&[u8]> {
+        self.get("server_version").split(|byte| !byte.is_ascii_digit()).next()
+    }
+
+    /// Takes the newer values, and tells the client those that have changed.
+    pub(super) fn update(&mut self, newer: Self, to_client: &mut BytesMut) {
+        for (name, value) in newer.0 {
+            if self.0.get(&name) != Some(&value) {
+                write(PARAMETER_STATUS_TAG, &[&name, b"\0", &value, b"\0"], to_client);
+                self.0.insert(name, value);
+            }
+        }
+    }
+}

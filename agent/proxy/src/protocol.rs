@@ -1,0 +1,47 @@
+//! What a session needs from a wire protocol.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+
+use crate::error::Result;
+use crate::peer::Peer;
+use crate::relay::Relay;
+use crate::shared::{Attachment, Shared};
+use crate::topology::Target;
+use crate::tracker::Tracker;
+
+/// One session's side of a protocol. Its futures are not safe to cancel: a caller that drops one must close the server
+/// connection.
+pub(crate) trait Protocol: Sized {
+    type Tracker: Tracker;
+    /// What [`Self::restore`] needs.
+    type State;
+
+    /// Logs a new client in. On failure, `client.output` has what the client should be told.
+    async fn log_in(shared: &Arc<Shared>, client: &mut Peer, from: IpAddr) -> Result<(Self, Attachment, Peer)>;
+
+    fn tracker(&mut self) -> &mut Self::Tracker;
+
+    /// The account, and the server's ID for the session.
+    fn identity(&self) -> (&str, u64);
+
+    /// Tells whether requests wait in the proxy.
+    fn set_held(&self, _held: bool) {}
+
+    /// Fails if the idle session could not move. The client cannot notice it. Sessions may share lookups within one `occasion`.
+    async fn inspect(&mut self, relay: &mut Relay, occasion: u64) -> Result<()>;
+
+    /// Reads the state of the idle session.
+    async fn capture(&mut self, relay: &mut Relay, occasion: u64) -> Result<Self::State>;
+
+    /// Logs in on a new server connection, restores the state and checks it.
+    async fn restore(&mut self, relay: &mut Relay, target: &Arc<Target>, state: &Self::State) -> Result<()>;
+
+    /// An error for a client that has not logged in.
+    fn write_refusal(message: &str, output: &mut BytesMut);
+
+    /// An error that makes pools discard the connection.
+    fn write_retryable_error(message: &str, output: &mut BytesMut);
+}

@@ -1,0 +1,62 @@
+//! Copies between a client and its server, through a [`Tracker`].
+
+use std::future::poll_fn;
+use std::task::{Context, Poll, Waker};
+
+use tokio::time::Instant;
+
+use crate::error::Result;
+use crate::peer::Peer;
+use crate::tracker::{Gate, Phase, Tracker};
+
+pub(crate) struct Relay {
+    pub(crate) client: Peer,
+    pub(crate) server: Peer,
+    /// When the running transaction began.
+    pub(crate) busy_since: Option<Instant>,
+}
+
+impl Relay {
+    /// Runs until the session stands at `gate`, with everything sent. It is safe to cancel.
+    pub(crate) async fn run(&mut self, tracker: &mut impl Tracker, gate: Gate) -> Result<()> {
+        poll_fn(|context| self.poll(context, tracker, gate)).await
+    }
+
+    /// Each side is read only while the other has taken everything, which bounds the buffers.
+    fn poll(&mut self, context: &mut Context<'_>, tracker: &mut impl Tracker, gate: Gate) -> Poll<Result<()>> {
+        let Self { client, server, busy_since } = self;
+        loop {
+            tracker.server_data(&mut server.input, &mut client.output)?;
+            if tracker.phase() == Phase::Idle {
+                *busy_since = None;
+            }
+            tracker.client_data(&mut client.input, &mut server.output, gate)?;
+            let phase = tracker.phase();
+            if phase != Phase::Idle {
+                busy_since.get_or_insert_with(Instant::now);
+            }
+            // After a failed write, the server's error message may still be waiting to be read.
+            let requests_sent = matches!(server.poll_flush(context), Poll::Ready(Ok(())));
+            let replies_sent = client.poll_flush(context)?.is_ready();
+            if requests_sent && replies_sent && gate.is_reached(phase) {
+                return Poll::Ready(Ok(()));
+            }
+            let got_reply = replies_sent && server.poll_read(context)?.is_ready();
+            let got_request = requests_sent && client.has_room() && client.poll_read(context)?.is_ready();
+            if !got_reply && !got_request {
+                if phase == Phase::Idle {
+                    client.shrink();
+                    server.shrink();
+                }
+                return Poll::Pending;
+            }
+        }
+    }
+
+    /// Takes a reply that has already arrived. It may be that of a commit.
+    pub(crate) fn take_last_reply(&mut self, tracker: &mut impl Tracker) {
+        if self.server.poll_read(&mut Context::from_waker(Waker::noop())).is_ready() {
+            let _closes_anyway = tracker.server_data(&mut self.server.input, &mut self.client.output);
+        }
+    }
+}

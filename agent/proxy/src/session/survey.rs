@@ -1,0 +1,42 @@
+//! A session's answer to `regentctl switchover --dry-run`.
+
+use std::time::Duration;
+
+use regent_proxyapi::{DRAIN_BUDGET, UnmovableSession};
+use tokio::time::timeout;
+
+use super::Session;
+use crate::error::{Cause, Result};
+use crate::protocol::Protocol;
+use crate::shared::Survey;
+use crate::tracker::{Gate, Phase};
+
+/// A client that keeps its pipeline full looks like one long transaction until the gate closes.
+const SHORTEST_WAIT: Duration = Duration::from_millis(200);
+
+impl<P: Protocol> Session<'_, P> {
+    pub(super) async fn answer_survey(&mut self, survey: Survey) -> Result<()> {
+        if let Err(cause) = self.could_move(survey.id).await? {
+            let (user, id) = self.protocol.identity();
+            let (reason, detail) = (cause.label().to_owned(), cause.detail().to_owned());
+            let finding = UnmovableSession { id, user: user.to_owned(), client: self.from.to_string(), reason, detail };
+            let _survey_may_have_ended = survey.findings.send(finding).await;
+        }
+        Ok(())
+    }
+
+    async fn could_move(&mut self, occasion: u64) -> Result<Result<(), Cause>> {
+        if self.phase() == Phase::Replication {
+            return Ok(Err(Cause::Replication));
+        }
+        let age = self.relay.busy_since.map(|since| since.elapsed()).unwrap_or_default();
+        match timeout(DRAIN_BUDGET.saturating_sub(age).max(SHORTEST_WAIT), self.relay_until(Gate::FinishTransaction)).await {
+            Ok(reached) => reached?,
+            Err(_) => return Ok(Err(Cause::Transaction)),
+        }
+        self.protocol.set_held(true);
+        let inspected = timeout(self.shared.args.hold_timeout, self.protocol.inspect(&mut self.relay, occasion)).await;
+        self.protocol.set_held(false);
+        self.verdict(inspected.map_err(|_| Cause::UnknownState)?)
+    }
+}

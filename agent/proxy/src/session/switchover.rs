@@ -1,0 +1,166 @@
+//! Takes a session through a switchover.
+//!
+//! ```text
+//!   finish the transaction ──► capture ──► hold ──┬─ refused ──► continue on the same connection
+//!                                                 └─ new primary ──► log in, restore, continue
+//! ```
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::Session;
+use crate::error::{Cause, Error, Result};
+use crate::metrics::Counted;
+use crate::protocol::Protocol;
+use crate::random;
+use crate::shared::RECONNECT_PAUSE;
+use crate::topology::Drain;
+use crate::tracker::{Gate, Phase, Tracker as _};
+
+/// How long to wait for a request that belongs with the previous one.
+const NEXT_REQUEST: Duration = Duration::from_millis(50);
+/// Long transactions are held this long before the demotion, so that it interrupts no request.
+const MARGIN: Duration = Duration::from_millis(100);
+/// Idle sessions log in at random times in this range, after the busy ones.
+const IDLE_DELAY_MS: std::ops::Range<u64> = 1000..4000;
+
+impl<P: Protocol> Session<'_, P> {
+    /// Returns when the session can run again.
+    pub(super) async fn switch_over(&mut self, drain: Drain) -> Result<()> {
+        let (shared, token) = (self.shared, self.token);
+        let state = match shared.within_epoch(token, self.stop_at_boundary(drain)).await {
+            Ok(Some(state)) => state,
+            Ok(None) => return Ok(()),
+            Err(Error::ServerGone(_) | Error::Close(Cause::Failover)) => {
+                return Err(Error::Close(match self.phase() {
+                    Phase::Replication => Cause::Replication,
+                    Phase::Idle => Cause::UnknownState,
+                    _ => Cause::Transaction,
+                }));
+            }
+            Err(error) => return Err(error),
+        };
+        let deadline = shared.hold_deadline();
+        self.hold(state.as_ref().err().copied(), deadline).await?;
+        if self.attachment.is_none() {
+            Box::pin(self.move_to_primary(&state?, deadline)).await?;
+        }
+        self.protocol.set_held(false);
+        Ok(())
+    }
+
+    /// The session's state, or why it cannot move. `None` if the drain has ended first.
+    async fn stop_at_boundary(&mut self, drain: Drain) -> Result<Option<Result<P::State, Cause>>> {
+        let shared = self.shared;
+        loop {
+            tokio::select! {
+                biased;
+                () = shared.wait_for_route(|route| (route.drain != Some(drain)).then_some(())) => return Ok(None),
+                finished = self.finish_transaction(drain) => finished?,
+            }
+            self.protocol.set_held(true);
+            if self.phase() != Phase::Idle {
+                return Ok(Some(Err(Cause::Transaction)));
+            }
+            let captured = timeout(shared.args.hold_timeout, Box::pin(self.protocol.capture(&mut self.relay, drain.id))).await;
+            let state = self.verdict(captured.map_err(|_| Cause::UnknownState)?)?;
+            let may_pass = state.as_ref().is_err_and(|cause| cause.may_pass()) && drain.began.elapsed() < drain.budget / 2;
+            if !may_pass || !self.has_request_within(NEXT_REQUEST * 4).await? {
+                return Ok(Some(state));
+            }
+            self.protocol.set_held(false);
+            self.protocol.tracker().client_data(&mut self.relay.client.input, &mut self.relay.server.output, Gate::Open)?;
+        }
+    }
+
+    async fn finish_transaction(&mut self, drain: Drain) -> Result<()> {
+        if self.phase() == Phase::Replication {
+            self.attachment = None;
+            return self.relay_until(Gate::Open).await;
+        }
+        let finishing = async {
+            self.relay_until(Gate::FinishTransaction).await?;
+            while self.protocol.tracker().expects_follow_up()
+                && self.relay.client.input.is_empty()
+                && self.has_request_within(NEXT_REQUEST).await?
+            {
+                self.relay_until(Gate::FinishTransaction).await?;
+            }
+            Ok(())
+        };
+        match timeout_at(drain.began + drain.budget.saturating_sub(MARGIN), finishing).await {
+            Ok(finished) => finished,
+            Err(_) => self.relay_until(Gate::FinishRequest).await,
+        }
+    }
+
+    async fn has_request_within(&mut self, time: Duration) -> Result<bool> {
+        timeout(time, self.relay.client.fill(1)).await.map_or(Ok(false), |read| read.map(|()| true))
+    }
+
+    /// Waits for a primary. The session is attached again only if its connection still leads there.
+    async fn hold(&mut self, unmovable: Option<Cause>, deadline: Instant) -> Result<()> {
+        let shared = self.shared;
+        let _counted = Counted::new(&shared.metrics.held);
+        self.attachment = None;
+        tokio::select! {
+            biased;
+            error = self.relay.client.closed() => return Err(error),
+            _ = self.relay.server.closed() => {}
+            () = shared.superseded(self.token) => {}
+            attached = shared.attach(Some(self.token), deadline) => {
+                self.attachment = Some(attached?).filter(|attachment| attachment.target.token == self.token);
+            }
+        }
+        if self.attachment.is_some() {
+            return Ok(());
+        }
+        self.relay.server.disconnect();
+        if let Some(cause) = unmovable {
+            return Err(cause.into());
+        }
+        tokio::select! {
+            error = self.relay.client.closed() => Err(error),
+            attached = shared.attach(Some(self.token), deadline) => attached.map(drop),
+        }
+    }
+
+    async fn move_to_primary(&mut self, state: &P::State, mut deadline: Instant) -> Result<()> {
+        let shared = self.shared;
+        if self.relay.client.input.is_empty() {
+            let delay = Duration::from_millis(IDLE_DELAY_MS.start + random::number() % (IDLE_DELAY_MS.end - IDLE_DELAY_MS.start));
+            shared.stop.run_until_cancelled(self.has_request_within(delay)).await.ok_or(Cause::Shutdown)??;
+            deadline = shared.hold_deadline();
+        }
+        loop {
+            let (attachment, server) = tokio::select! {
+                biased;
+                // A client that has given up must not have its request run.
+                error = self.relay.client.closed() => return Err(error),
+                connected = shared.connect(Some(self.token), deadline) => connected?,
+            };
+            self.relay.server = server;
+            let token = attachment.target.token;
+            let restoring = Box::pin(self.protocol.restore(&mut self.relay, &attachment.target, state));
+            match timeout_at(deadline, shared.within_epoch(token, restoring)).await.map_err(|_| Cause::NoPrimary)? {
+                Ok(()) => {
+                    (self.token, self.attachment) = (token, Some(attachment));
+                    shared.metrics.moved.inc();
+                    return Ok(());
+                }
+                // The server has seen none of the client's requests, so another attempt repeats nothing.
+                Err(error @ (Error::ServerGone(_) | Error::Close(Cause::Failover))) => {
+                    tracing::debug!(%error, "Move interrupted")
+                }
+                Err(error @ Error::Close(_)) => return Err(error),
+                Err(error) => {
+                    tracing::warn!(client = %self.from, %error, "Cannot restore the session");
+                    return Err(Cause::RestoreFailed.into());
+                }
+            }
+            drop(attachment);
+            sleep(RECONNECT_PAUSE).await;
+        }
+    }
+}

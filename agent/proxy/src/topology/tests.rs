@@ -1,0 +1,72 @@
+use regent_core::MemberId;
+use regent_proxyapi::{Primary, Version};
+
+use super::*;
+
+/// Member N is primary in epoch N.
+fn view(member: u64, epoch: u64, sequence: u64) -> View {
+    View {
+        version: Version { run: member, sequence },
+        member: MemberId(member),
+        engine: EngineKind::Postgres,
+        agents: Vec::new(),
+        generation: 1,
+        epoch: Epoch(epoch),
+        primary: Some(Primary {
+            member: MemberId(epoch),
+            address: format!("db{epoch}"),
+            writable: true,
+            trust: Some(Trust::NoTls),
+        }),
+        cut_off: false,
+        lossless_since: None,
+        drain: None,
+        survey: None,
+    }
+}
+
+fn draining(now: Instant) -> Topology {
+    let mut topology = Topology::default();
+    let drain = Some(regent_proxyapi::Drain { id: 7, budget_ms: 2000 });
+    assert!(matches!(topology.observe(now, "a", View { drain, ..view(1, 1, 2) })[..], [Task::Drain(_)]));
+    topology.observe(now, "b", view(2, 1, 1));
+    assert_eq!(topology.route(now).target, None);
+    topology
+}
+
+#[test]
+fn a_drain_expires_if_its_agent_dies() {
+    let now = Instant::now();
+    let mut topology = draining(now);
+    topology.lose("a");
+    assert!(topology.route(now + Duration::from_secs(6)).target.is_none());
+    assert!(topology.route(now + Duration::from_secs(7)).target.is_some());
+}
+
+#[test]
+fn a_refusal_ends_a_drain_and_a_delayed_view_does_not() {
+    let now = Instant::now();
+    let mut topology = draining(now);
+    assert_eq!(topology.observe(now, "alias", view(1, 1, 1)), []);
+    assert!(topology.route(now).target.is_none());
+    topology.observe(now, "a", view(1, 1, 3));
+    assert!(topology.route(now).target.is_some());
+}
+
+#[test]
+fn the_route_never_returns_to_an_older_epoch() {
+    let now = Instant::now();
+    let mut topology = draining(now);
+    topology.observe(now, "b", view(2, 2, 2));
+    assert_eq!(topology.route(now).target.unwrap().address, "db2");
+    topology.lose("b");
+    topology.observe(now, "a", view(1, 1, 3));
+    assert_eq!(topology.route(now).target, None);
+}
+
+#[test]
+fn sessions_continue_only_over_lossless_changes() {
+    let route = |since: Option<u64>| Route { token: (1, Epoch(5)), lossless_since: since.map(Epoch), ..Route::default() };
+    assert_eq!([None, Some(3), Some(4)].map(|since| route(since).continues((1, Epoch(3)))), [None, Some(true), Some(false)]);
+    assert_eq!(route(Some(1)).continues((0, Epoch(4))), Some(false));
+}

@@ -1,0 +1,93 @@
+//! What the state machines of both wire protocols have in common.
+
+use bytes::{Buf as _, BytesMut};
+
+use crate::error::Cause;
+
+/// A tracker buffers at most this much of one message. The rest streams through.
+pub(crate) const HEAD_MAX: usize = 1 << 20;
+/// The most state that the proxy keeps for one session.
+pub(crate) const STATE_MAX: usize = 16 << 20;
+/// How many follow-up requests may pass a closed gate.
+const FOLLOW_UPS_MAX: u8 = 8;
+
+/// Which of a client's requests go to the server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gate {
+    /// All.
+    Open,
+    /// Those that finish the open transaction.
+    FinishTransaction,
+    /// Only the rest of a request that has begun.
+    FinishRequest,
+}
+
+/// How far a session is from a point where it can move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// It is between transactions.
+    Idle,
+    /// It is between the requests of a transaction.
+    InTransaction,
+    /// A request or a reply is incomplete.
+    Busy,
+    /// It is a replication connection.
+    Replication,
+    /// The client has said that it leaves.
+    Quitting,
+}
+
+/// Follows the messages of one session. It moves what may pass from `input` to `output`, and leaves the rest.
+pub trait Tracker {
+    /// Handles bytes from the client.
+    fn client_data(&mut self, input: &mut BytesMut, output: &mut BytesMut, gate: Gate) -> Result<(), Cause>;
+    /// Handles bytes from the server.
+    fn server_data(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> Result<(), Cause>;
+    /// The state after the bytes that have passed.
+    fn phase(&self) -> Phase;
+    /// Whether the next request may ask about the last one, as `SELECT lastval()` does.
+    fn expects_follow_up(&self) -> bool;
+}
+
+impl Gate {
+    /// Whether a new request passes. Only the old server can answer a follow-up, so a few count as part of the transaction.
+    pub(crate) fn admits(self, phase: Phase, follow_ups: &mut u8, is_follow_up: impl FnOnce() -> bool) -> bool {
+        match (self, phase) {
+            (Self::Open, _) => *follow_ups = 0,
+            (Self::FinishTransaction, Phase::InTransaction) => {}
+            (Self::FinishTransaction, Phase::Idle) if *follow_ups < FOLLOW_UPS_MAX && is_follow_up() => *follow_ups += 1,
+            _ => return false,
+        }
+        true
+    }
+
+    pub(crate) fn is_reached(self, phase: Phase) -> bool {
+        matches!(
+            (self, phase),
+            (Self::FinishTransaction, Phase::Idle) | (Self::FinishRequest, Phase::Idle | Phase::InTransaction)
+        )
+    }
+}
+
+/// Moves up to `remaining` bytes of the current message, and returns them.
+pub(crate) fn pass<'a>(remaining: &mut usize, input: &mut BytesMut, output: &'a mut BytesMut) -> &'a [u8] {
+    let (count, start) = (input.len().min(*remaining), output.len());
+    output.extend_from_slice(&input[..count]);
+    input.advance(count);
+    *remaining -= count;
+    &output[start..]
+}
+
+/// Overlapping pieces of a statement that is too long to buffer, so that a search finds text that spans two pieces.
+#[derive(Default)]
+pub(crate) struct Window(Vec<u8>);
+
+impl Window {
+    const OVERLAP: usize = 1024;
+
+    pub(crate) fn slide(&mut self, piece: &[u8]) -> &[u8] {
+        self.0.drain(..self.0.len().saturating_sub(Self::OVERLAP));
+        self.0.extend_from_slice(piece);
+        &self.0
+    }
+}

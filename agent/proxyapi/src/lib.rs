@@ -1,0 +1,174 @@
+//! Messages between `regent proxy` and the agents.
+//!
+//! Each request is a `POST` with a JSON body and a bearer token, over TLS. The proxy always calls, so agents need no list of
+//! proxies. Unknown fields are ignored, which lets neighbouring releases work together.
+
+mod verifier;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use regent_core::{EngineKind, Epoch, MemberId};
+use serde::{Deserialize, Serialize};
+pub use verifier::{Method, Proof, Verifier};
+
+/// [`Watch`] returns a [`View`].
+pub const WATCH: &str = "/proxy/watch";
+/// [`Report`] returns nothing.
+pub const REPORT: &str = "/proxy/report";
+/// [`Login`] returns the account's [`Verifier`] if the proof matches it, and `null` otherwise.
+pub const LOGIN: &str = "/proxy/login";
+/// An empty object returns [`UserVariables`]. MySQL only.
+pub const USER_VARIABLES: &str = "/proxy/user-variables";
+/// [`CertificateRequest`] returns a [`Certificate`].
+pub const CERTIFICATE: &str = "/proxy/certificate";
+
+/// An agent answers a [`Watch`] after this time, even if nothing has changed.
+pub const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest time that a switchover waits for open transactions.
+pub const DRAIN_BUDGET: Duration = Duration::from_secs(2);
+/// A proxy answers a survey within this time.
+pub const SURVEY_TIMEOUT: Duration = Duration::from_millis(2500);
+/// The most sessions that one [`Report`] lists.
+pub const LISTED_MAX: usize = 50;
+
+/// Registers a proxy, and waits until the agent's view differs from the one that it has.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Watch {
+    /// A random number for each run of the proxy. It may watch one agent under two addresses.
+    pub proxy: u64,
+    /// The proxy's name in messages.
+    pub name: String,
+    /// The version that the proxy has.
+    pub seen: Option<Version>,
+}
+
+/// Orders the views of one agent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Version {
+    /// A random number for each run of the agent.
+    pub run: u64,
+    /// Increases with each change.
+    pub sequence: u64,
+}
+
+/// What one agent knows about the primary.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct View {
+    /// Changes whenever another field does.
+    pub version: Version,
+    /// The member that answers.
+    pub member: MemberId,
+    /// The cluster's engine.
+    pub engine: EngineKind,
+    /// `host:port` of each member's API.
+    pub agents: Vec<String>,
+    /// The first half of the fencing token.
+    pub generation: u64,
+    /// The newest epoch that the agent knows.
+    pub epoch: Epoch,
+    /// The primary of that epoch. A standby cluster has none.
+    pub primary: Option<Primary>,
+    /// The agent has had no contact with a majority for one lease.
+    pub cut_off: bool,
+    /// The primary has every commit that was acknowledged in this epoch or a later one. `None` until the agent knows how
+    /// `epoch` began.
+    pub lossless_since: Option<Epoch>,
+    /// Set by the primary's agent from before a planned demotion until it is refused or a newer epoch begins.
+    pub drain: Option<Drain>,
+    /// A random ID, set while the agent waits for each proxy's list of sessions that cannot move.
+    pub survey: Option<u64>,
+}
+
+/// The primary's server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Primary {
+    /// Its member.
+    pub member: MemberId,
+    /// Its `host:port`.
+    pub address: String,
+    /// It admits clients and takes writes.
+    pub writable: bool,
+    /// `None` if this agent does not know.
+    pub trust: Option<Trust>,
+}
+
+/// How to verify one member's server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Trust {
+    /// By these CA certificates, in PEM.
+    Ca(String),
+    /// By exactly this certificate, in PEM.
+    Certificate(String),
+    /// The server offers no TLS that can be verified.
+    NoTls,
+}
+
+/// Asks proxies to hold every session at its next transaction boundary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Drain {
+    /// A random ID.
+    pub id: u64,
+    /// How long the agent waits for reports.
+    pub budget_ms: u64,
+}
+
+/// Says that all sessions are held, or answers a survey.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Report {
+    /// See [`Watch::proxy`].
+    pub proxy: u64,
+    /// The ID of the drain or the survey.
+    pub id: u64,
+    /// How many sessions the proxy has.
+    pub sessions: u64,
+    /// How many of them a switchover would close. Surveys only.
+    pub unmovable: u64,
+    /// The first [`LISTED_MAX`] of those.
+    pub listed: Vec<UnmovableSession>,
+}
+
+/// A session that a switchover would close. Clients choose some of this text.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnmovableSession {
+    /// The backend's PID or the connection ID on the primary.
+    pub id: u64,
+    /// The account.
+    pub user: String,
+    /// The client's `host:port`.
+    pub client: String,
+    /// The label in `regent_proxy_closed_sessions_total`.
+    pub reason: String,
+    /// The reason in words, such as "it holds a lock".
+    pub detail: String,
+}
+
+/// A client's login. The agent reveals a verifier only to a caller that has a valid proof for it.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Login {
+    /// The account's name, without a host.
+    pub user: String,
+    /// What the client sent.
+    pub proof: Proof,
+}
+
+/// The names of the user variables of each session on the agent's own server, by connection ID. A session without variables has
+/// an empty list. A session that the server cannot report on is absent.
+pub type UserVariables = BTreeMap<u64, Vec<String>>;
+
+/// Asks for a certificate that clients can verify with the database CA.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CertificateRequest {
+    /// The names and addresses by which clients reach the proxy.
+    pub hosts: Vec<String>,
+}
+
+/// A certificate that is valid for 30 days.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Certificate {
+    /// The chain, in PEM.
+    pub chain: String,
+    /// The private key, in PEM.
+    pub key: String,
+}
