@@ -360,3 +360,28 @@ rows:
     needs: [nodes, micromamba]
     seconds: 780
     run: chaos/pods/run.sh test_upgrade.py
+  - name: kube-maintenance
+    needs: [nodes, micromamba]
+    seconds: 600
+    run: chaos/pods/run.sh test_maintenance.py --engine $ENGINE
+  - name: proxy/sessions
+    needs: [root, micromamba]
+    seconds: 120
+    run: chaos/proxy/run.sh $ENGINE test_sessions.py
+  - name: proxy/faults
+    needs: [root, micromamba]
+    seconds: 240
+    run: chaos/proxy/run.sh $ENGINE test_faults.py
+  - name: proxy/drivers
+    engines: [mysql, mariadb]
+    needs: [root, micromamba]
+    seconds: 90
+    run: chaos/proxy/run.sh $ENGINE test_drivers.py -s
+  - name: proxy/maintenance
+    needs: [root, micromamba]
+    seconds: 120
+    run: ROUNDS=10 chaos/proxy/run.sh $ENGINE test_maintenance.py -s
+  - name: proxy/benchmark
+    needs: [root, micromamba]
+    seconds: 60
+    run: ROUNDS=1 ROUND_SECONDS=1 SESSIONS=50 chaos/proxy/run.sh $ENGINE test_benchmark.py -s
