@@ -198,7 +198,7 @@ def changed_user(stage: Stage) -> Steps:
     yield
     stage.closed["login"] += 1
     with pytest.raises(Exception, match=r"1927 \(08S01\).*\[login\]"):
-        connection.info_query("SELECT 1")
+        connection.cmd_query("SELECT 1")
 
 
 @case

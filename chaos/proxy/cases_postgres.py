@@ -111,7 +111,6 @@ closes("setting/computed_in_a_function", "SELECT put('tenant')", dbname="compute
 closes("setting/dynamic_sql", "DO $$BEGIN EXECUTE format('SET app.%I = a', 'tenant'); END$$")
 closes("setting/load", "LOAD 'auto_explain'", user="postgres")
 closes("prepared_statement/multi_statement", "INSERT INTO log VALUES (3); PREPARE p AS SELECT 1", listed=False)
-closes("replication", user="postgres", replication="database")
 
 
 @case
@@ -206,3 +205,13 @@ def cancel_after_a_move(stage: Stage) -> Steps:
         sleeping = session.start_sleeping(stage.connect())
         cancel()
         assert isinstance(sleeping.exception(30), psycopg.errors.QueryCanceled)
+
+
+@case
+def replication_runs_until_the_server_closes_it(stage: Stage) -> Steps:
+    session = stage.connect(user="postgres", replication="database")
+    yield
+    stage.closed["replication"] += 1
+    with pytest.raises(psycopg.errors.AdminShutdown):
+        session.sql("SELECT 1")
+    assert stage.listed[session.first_id] == "replication"

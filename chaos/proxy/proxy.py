@@ -91,11 +91,11 @@ def wait_for_replicas(cluster: Cluster) -> dict[str, Any]:
     return wait_for("healthy replicas", status, pause=0.1)
 
 
-def switch_over(cluster: Cluster) -> dict[str, Any]:
+def switch_over(cluster: Cluster, *flags: str) -> dict[str, Any]:
     """Promotes the next member in turn, and returns that entry of the history."""
     before = wait_for_replicas(cluster)
     target = cluster.members[before["primary"] % len(cluster.members)]
-    cluster.ctl("switchover", "--yes", "--to", target.name)
+    cluster.ctl("switchover", "--yes", "--to", target.name, *flags)
     entry = wait_for_promotion(target, before["epoch"])
     assert (entry["epoch"], entry["member"], entry["reason"]) == (before["epoch"] + 1, target.number, "switchover"), entry
     return entry

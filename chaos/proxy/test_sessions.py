@@ -132,7 +132,8 @@ def test_work_in_progress_finishes_and_moves(cluster, proxy):
     running = [job(session, n) for job, session, n in work]
     for steps in running:
         next(steps)
-    switching, held = begin_drain(proxy, lambda: switch_over(cluster))
+    # The preparation would wait for LOAD DATA to end.
+    switching, held = begin_drain(proxy, lambda: switch_over(cluster, "--force"))
     newcomer = background(Session, proxy.port)
     for finishing in [background(list, steps) for steps in running]:
         finishing.result(60)
@@ -243,6 +244,8 @@ def test_the_proxy_presents_a_certificate_from_files(cluster):
 def test_the_proxy_role_can_do_nothing_else(cluster):
     def status(method, path):
         context = ssl.create_default_context(cafile=cluster.home / "tls/ca.pem")
+        # An agent's certificate names its member, not its address.
+        context.check_hostname = False
         agent = HTTPSConnection("127.0.0.1", cluster.first.ports["api"], context=context, timeout=30)
         agent.request(method, f"/{path}", headers={"Authorization": f"Bearer {(cluster.home / 'token').read_text().strip()}"})
         return agent.getresponse().status

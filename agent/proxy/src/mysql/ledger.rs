@@ -1,6 +1,6 @@
 //! What a session's statements have left behind on the server. Where an outcome is uncertain, the session counts as holding state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::effects::{Effect, Effects, FOUND_ROWS, ROW_COUNT, Resource, SEQUENCE_VALUE, WARNINGS};
 use super::statements::{Context, Statements};
@@ -8,6 +8,7 @@ use crate::error::Cause;
 
 const ENTRIES_MAX: usize = 256;
 const NAME_MAX: usize = 256;
+const PREPARES: &str = "Com_prepare_sql";
 /// The table exists, is forbidden, is missing or is locked. The server counts such a statement, unlike one that its parser rejects.
 const EXECUTION_ERRORS: [u16; 4] = [1050, 1142, 1146, 1205];
 
@@ -27,10 +28,8 @@ pub(super) struct Ledger {
     pub(super) statements: Statements,
     resources: BTreeSet<Resource>,
     user_locks: usize,
-    /// What [`Self::counters`] should add up to. A higher sum on the server reveals statements of stored programs.
-    pub(super) counted: u64,
-    /// The same for `Com_prepare_sql`.
-    pub(super) prepares: u64,
+    /// The statements that the tracker has seen. The server counts those of stored programs too.
+    counted: BTreeMap<&'static str, u64>,
     /// The variables that the session has set.
     pub(super) assigned: BTreeSet<Vec<u8>>,
     /// Lasts until the connection is reset.
@@ -48,9 +47,17 @@ impl Ledger {
         Self { is_mariadb, context: Context { database, ..Context::default() }, ..Self::default() }
     }
 
-    /// MySQL has no counter for temporary tables alone.
-    pub(super) fn counters(&self) -> [&'static str; 3] {
-        [if self.is_mariadb { "Com_create_temporary_table" } else { "Com_create_table" }, "Com_lock_tables", "Com_ha_open"]
+    /// Status variables of the server, the value that each should have, and what another value reveals.
+    pub(super) fn expected_counters(&self) -> Vec<(&'static str, u64, Cause)> {
+        // MySQL has no counter for temporary tables alone.
+        let creates = if self.is_mariadb { "Com_create_temporary_table" } else { "Com_create_table" };
+        let prepares = (self.statements.named_count() > 0).then_some((PREPARES, Cause::PreparedStatement));
+        let counters = [(creates, Cause::TemporaryTable), ("Com_lock_tables", Cause::Lock), ("Com_ha_open", Cause::Cursor)];
+        counters
+            .into_iter()
+            .chain(prepares)
+            .map(|(name, cause)| (name, self.counted.get(name).map_or(0, |count| *count), cause))
+            .collect()
     }
 
     pub(super) fn obstacle(&self) -> Option<Cause> {
@@ -80,7 +87,7 @@ impl Ledger {
 
     /// The session continues on a connection with fresh counters.
     pub(super) fn moved(&mut self) {
-        (self.counted, self.prepares) = (0, self.statements.named_count() as u64);
+        self.counted = [(PREPARES, self.statements.named_count() as u64)].into();
         // No statement clears this, because the proxy cannot tell which sequences it advances.
         self.lost |= if self.is_mariadb { SEQUENCE_VALUE } else { 0 };
     }
@@ -134,7 +141,7 @@ impl Ledger {
             Effect::GetLock => self.user_locks += 1,
             Effect::ReleaseLock => self.user_locks = self.user_locks.saturating_sub(1),
             Effect::ReleaseAllLocks => self.user_locks = 0,
-            Effect::Count(counter) => self.counted += u64::from(self.counters().contains(&counter)),
+            Effect::Count(counter) => *self.counted.entry(counter).or_default() += 1,
             Effect::Rename if self.resources.iter().any(|resource| matches!(resource, Resource::TemporaryTable(..))) => {
                 self.unmovable = Some(Cause::TemporaryTable);
             }
@@ -143,7 +150,7 @@ impl Ledger {
             Effect::CharacterSet(value) => self.context.character_set = value,
             Effect::SqlMode(value) => self.context.sql_mode = value,
             Effect::Prepare { name, is_repeatable } if self.statements.named_count() < ENTRIES_MAX && name.len() <= NAME_MAX => {
-                self.prepares += 1;
+                *self.counted.entry(PREPARES).or_default() += 1;
                 self.statements.prepare_named(name, request.filter(|_| is_repeatable), &self.context);
             }
             Effect::Deallocate(name) => self.statements.deallocate(&name),

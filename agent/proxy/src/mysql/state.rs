@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
-use super::connection::{Connection, quote, text};
+use super::connection::{Connection, Row, quote, text};
 use super::ledger::Ledger;
 use super::statements::Statements;
 use super::variables::{self, Assignment};
@@ -76,28 +76,29 @@ impl Mysql {
 async fn check_stored_programs(connection: &mut Connection<'_>, ledger: &Ledger) -> Result<()> {
     const CLOCK: &str = "SELECT @@timestamp LIMIT 1";
     let clock = connection.query(CLOCK).await?.rows;
-    let cause = if sum_counters(connection, &ledger.counters()).await? != ledger.counted {
-        Cause::TemporaryTable
-    } else if ledger.statements.named_count() > 0 && sum_counters(connection, &["Com_prepare_sql"]).await? != ledger.prepares {
-        Cause::PreparedStatement
-    } else if connection.query(CLOCK).await?.rows == clock {
-        Cause::Setting
-    } else {
-        return Ok(());
-    };
-    Err(Error::Unmovable(cause))
+    let expected = ledger.expected_counters();
+    let counters = read_counters(connection, &expected.iter().map(|(name, ..)| *name).collect::<Vec<_>>()).await?;
+    for (name, count, cause) in expected {
+        if !counters.contains(&vec![Some(name.into()), Some(count.to_string().into())]) {
+            return Err(Error::Unmovable(cause));
+        }
+    }
+    // The clock stands still after `SET timestamp`.
+    if connection.query(CLOCK).await?.rows == clock { Err(Error::Unmovable(Cause::Setting)) } else { Ok(()) }
 }
 
-/// One query for each, because `SHOW` takes no `LIMIT`.
-async fn sum_counters(connection: &mut Connection<'_>, names: &[&str]) -> Result<u64> {
-    let mut sum = 0;
-    for name in names {
-        sum += connection
-            .number(&format!("SHOW SESSION STATUS LIKE '{name}'"))
-            .await?
-            .ok_or(Error::Unmovable(Cause::UnknownState))?;
+async fn read_counters(connection: &mut Connection<'_>, names: &[&str]) -> Result<Vec<Row>> {
+    let show = format!("SHOW SESSION STATUS WHERE variable_name IN ('{}')", names.join("', '"));
+    let rows = connection.query(&show).await?.rows;
+    if rows.len() == names.len() {
+        return Ok(rows);
     }
-    Ok(sum)
+    // `SHOW` takes no `LIMIT`, so the session's own has to give way for a moment.
+    let limit = connection.number("SELECT @@sql_select_limit LIMIT 1").await?.ok_or(Error::Unmovable(Cause::UnknownState))?;
+    connection.query(&format!("SET sql_select_limit = {}", names.len())).await?;
+    let shown = connection.query(&show).await;
+    connection.query(&format!("SET sql_select_limit = {limit}")).await.map_err(|_| Cause::Setting)?;
+    Ok(shown?.rows)
 }
 
 impl State {

@@ -30,7 +30,7 @@ static MENTION: LazyLock<Regex> = LazyLock::new(|| {
 /// The first argument of `set_config`, if it is a literal or a parameter.
 static ARGUMENT: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
-        r"\A ~ (?:cast\s*)? [\s(]* (?:e?'+(?<name>WORD (?:\. WORD)*)'+ | \$(?<parameter>\d{1,4})) (?:\s*(?:::|as\s)[\w\s]+|[\s)])* ~ ,",
+        r"\A ~ (?:cast\s*)? [\s(]* (?:(?:e?'+|\$\w*\$) (?<name>WORD (?:\. WORD)*) (?:'+|\$\w*\$) | \$(?<parameter>\d{1,4})) (?:\s*(?:::|as\s)[\w\s]+|[\s)])* ~ ,",
     )
 });
 /// The arguments of a `set_config` whose effect ends with the transaction.
