@@ -1,10 +1,10 @@
--- sysbench's prepared reads, one of its updates, and a row in regent_apps. See README.md for the output.
--- A transaction locks only one existing row, so unlike oltp_read_write it cannot deadlock.
+-- sysbench's prepared reads, an update, and a row in regent_apps. See README.md for the output.
+-- Each thread updates its own row, so unlike oltp_read_write it has no deadlock or write conflict.
 require("oltp_common")
 local ffi = require("ffi")
 ffi.cdef("int gettimeofday(long *time, void *zone); int usleep(unsigned microseconds);")
 
-local insert, parameter, id
+local insert, update, parameter, id
 
 local function report(event)
    local time = ffi.new("long[2]")
@@ -18,7 +18,7 @@ function prepare_statements()
    prepare_commit()
    prepare_point_selects()
    prepare_simple_ranges()
-   prepare_non_index_updates()
+   update = con:prepare(string.format("UPDATE sbtest1 SET k = k + 1 WHERE id = %d", sysbench.tid + 1))
    insert = con:prepare("INSERT INTO regent_apps (id) VALUES (?)")
    parameter = insert:bind_create(sysbench.sql.type.INT)
    insert:bind_param(parameter)
@@ -32,7 +32,7 @@ function event()
    insert:execute()
    execute_point_selects()
    execute_simple_ranges()
-   execute_non_index_updates()
+   update:execute()
    commit()
    report("committed")
    id = id + sysbench.opt.threads

@@ -68,8 +68,8 @@ class Round:
 
     def pause(self, requests: list[Request], began_ms: dict[int, int]) -> dict[str, int]:
         during = [request for request in requests if self.started_ms < request.ended_ms <= self.ended_ms]
-        # A slow first commit on the new primary is part of the pause, and must not raise the bound.
-        before = [request for request in during if began_ms.get(request.row, math.inf) < self.promotion["at_ms"]]
+        # A request that ends later was held, perhaps after its commit. It must not raise the bound.
+        before = [request for request in during if request.row in began_ms and request.ended_ms < self.promotion["at_ms"]]
         transaction_ms = max((request.ended_ms - began_ms[request.row] for request in before), default=0)
         bound_ms = self.switchover_ms + transaction_ms + ALLOWANCE_MS
         longest_ms = max(request.ended_ms - request.started_ms for request in during)

@@ -18,6 +18,7 @@ from proxy import Proxy
 # The tests that may differ, and why.
 DIFFERENCES = {
     r" \(timing\)$": "It asserts a duration, so it fails on either side when the machine is busy.",
+    r"::test_issue_36$": "It looks for the greeting's connection ID in the process list, and that ID is the proxy's own.",
 }
 PYTEST = "pytest==8.3.5 pytest-timeout==2.3.1 pluggy==1.5.0 iniconfig==2.1.0 packaging==24.2"
 PSYCOPG = """psycopg==3.2.6 psycopg-binary==3.2.6 psycopg-pool==3.2.6 typing_extensions==4.12.2 anyio==4.8.0 sniffio==1.3.1
