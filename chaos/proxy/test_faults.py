@@ -39,6 +39,7 @@ def cluster(members):
         if not member.process:
             member.start()
     members.wait_healthy()
+    wait_for("a complete sync set", lambda: all(get(member.ports["api"], "/read-only-sync") for member in members.members))
     return members
 
 
@@ -113,6 +114,9 @@ def test_a_refused_switchover_cuts_nobody(cluster, proxy):
         assert session.sql(f"SELECT {SERVER_PORT}, {SERVER_ID}, {TENANT}") == [(port, session.first_id, "a")]
     assert sessions[0].sql(UNLOCK.format(1)) == [(1,)]
     assert proxy.metric("closed_sessions_total") == proxy.metric("moved_sessions_total") == 0
+    # The member reports the refusal until its next demotion.
+    cluster.ctl("switchover", "--yes", "--to", target.name)
+    assert sessions[0].sql(f"SELECT {SERVER_PORT}, {TENANT}") == [(target.ports["database"], "a")]
 
 
 def test_a_crash_fails_open_work_and_replays_nothing(cluster, proxy):

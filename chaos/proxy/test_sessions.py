@@ -258,3 +258,11 @@ def test_the_proxy_role_can_do_nothing_else(cluster):
     }
     statuses = {(method, path): status(method, path) for method in paths for path in paths[method].split()}
     assert statuses == dict.fromkeys(statuses, 403)
+
+
+def test_replies_of_several_tls_records_arrive(proxy):
+    for rows in range(150, 450, 10):
+        session = Session(proxy.port)
+        numbers = f"WITH RECURSIVE t (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM t WHERE n < {rows})"
+        assert len(session.sql(f"{numbers} SELECT repeat('x', 100) FROM t")) == rows
+        session.close()

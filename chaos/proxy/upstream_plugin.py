@@ -12,7 +12,8 @@ OTHER_PORTS = ("pq/test_pgconn.py::test_ping", "::test_issue_34")
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
     def uses_server(item: pytest.Function) -> bool:
         has_address = item.nodeid.startswith("pymysql") or "session_dsn" in item.fixturenames
-        return has_address and not item.nodeid.endswith(OTHER_PORTS)
+        # The leak tests count the client's Python objects, for seconds each.
+        return has_address and "leak" not in item.name and not item.nodeid.endswith(OTHER_PORTS)
 
     config.hook.pytest_deselected(items=[item for item in items if not uses_server(item)])
     items[:] = filter(uses_server, items)

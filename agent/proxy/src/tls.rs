@@ -25,6 +25,8 @@ use crate::error::Result;
 use crate::peer::Peer;
 use crate::shared::Shared;
 
+/// libpq's asynchronous API can hang on a TLS record that is larger than those of PostgreSQL itself.
+const RECORD_MAX: usize = 8192;
 const REREAD_FILES: Duration = Duration::from_secs(60);
 const REISSUE: Duration = Duration::from_secs(24 * 3600);
 const RETRY: Duration = Duration::from_secs(1);
@@ -44,6 +46,7 @@ impl Identity {
         let builder = ServerConfig::builder_with_provider(default_provider().into()).with_safe_default_protocol_versions()?;
         let mut config = builder.with_no_client_auth().with_single_cert(chain, key)?;
         config.alpn_protocols = vec![b"postgresql".to_vec()];
+        config.max_fragment_size = Some(RECORD_MAX);
         config.send_tls13_tickets = 0;
         Ok(Self { acceptor: Arc::new(config).into(), channel_binding })
     }
