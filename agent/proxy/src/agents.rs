@@ -1,6 +1,7 @@
 //! Requests to the agents.
 
 use std::collections::HashMap;
+use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -63,11 +64,12 @@ impl Agents {
     ) -> anyhow::Result<T> {
         let ((config, token), body) = (self.credentials()?, serde_json::to_value(body)?);
         let connecting = Connection::open(address, Some((config.into(), tls::unchecked_name())));
-        let connection = timeout(REQUEST_TIMEOUT, connecting).await.context("cannot connect")??;
+        let connection = timeout(REQUEST_TIMEOUT, connecting).await.context("cannot connect")?.map_err(explain)?;
         let request = Request { method: Method::POST, path, token: Some(&token), body: Some(&body) };
         let reply = timeout(limit, connection.send(address, request)).await.context("no reply")??;
         match reply.status.as_u16() {
             200..300 => Ok(reply.json()?),
+            401 => bail!("the agent does not know the token in --token-file: copy named_tokens_file to every member"),
             404 | 405 => bail!("this agent does not support proxies: upgrade it"),
             _ => bail!("{}: {}", reply.status, reply.json::<Value>().unwrap_or_default()["error"].as_str().unwrap_or_default()),
         }
@@ -117,5 +119,13 @@ impl Agents {
         }
         verifiers.insert(user.to_owned(), verifier.clone());
         Ok(open(verifier))
+    }
+}
+
+/// The client reports a failed TLS handshake as `Other`.
+fn explain(error: io::Error) -> anyhow::Error {
+    match error.kind() {
+        io::ErrorKind::Other => anyhow!("{error}. Is --cacert the agents' ca.pem, and not the database CA?"),
+        _ => error.into(),
     }
 }

@@ -137,7 +137,7 @@ fn connection_limit(wanted: u32) -> usize {
     let _checked_below = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     let possible = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).saturating_sub(RESERVED_DESCRIPTORS) / 2;
     if possible < u64::from(wanted) {
-        tracing::warn!(possible, "The limit on open files allows fewer connections than --max-connections");
+        tracing::warn!(possible, "--max-connections needs more open files: raise LimitNOFILE or `ulimit -Hn`");
     }
     possible.clamp(1, wanted.into()) as usize
 }
