@@ -18,6 +18,7 @@
 
 mod agents;
 mod args;
+mod catalog_cache;
 mod error;
 mod follow;
 mod metrics;

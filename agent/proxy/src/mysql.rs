@@ -29,6 +29,7 @@ use self::handshake::Greeting;
 use self::kill::Registration;
 use self::login::Credential;
 use self::wire::Packets;
+use crate::catalog_cache::CatalogCache;
 use crate::error::{Cause, Error, Result};
 use crate::peer::Peer;
 use crate::protocol::Protocol;
@@ -46,6 +47,7 @@ pub(crate) struct Common {
     seats: Arc<Seats>,
     connection_ids: kill::ConnectionIds,
     user_variables: variables::NameCache,
+    system_variables: CatalogCache<variables::Catalog>,
 }
 
 pub(crate) struct Mysql {
@@ -62,8 +64,8 @@ pub(crate) struct Mysql {
 
 impl Default for Common {
     fn default() -> Self {
-        let (connection_ids, user_variables) = Default::default();
-        Self { seats: Seats::new(SILENT_CLIENTS_MAX), connection_ids, user_variables }
+        let (connection_ids, user_variables, system_variables) = Default::default();
+        Self { seats: Seats::new(SILENT_CLIENTS_MAX), connection_ids, user_variables, system_variables }
     }
 }
 
@@ -145,7 +147,7 @@ impl Protocol for Mysql {
     async fn capture(&mut self, relay: &mut Relay, occasion: u64) -> Result<Self::State> {
         self.inspect(relay, occasion).await?;
         self.tracker.ledger.lose_previous_result();
-        self.read_state(&mut self.connection(relay)).await
+        self.read_state(&mut self.connection(relay), occasion).await
     }
 
     async fn restore(&mut self, relay: &mut Relay, target: &Arc<Target>, state: &Self::State) -> Result<()> {

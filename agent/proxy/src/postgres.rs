@@ -21,6 +21,7 @@ pub use tracker::PostgresTracker;
 
 use self::cancel::{Backend, Registration};
 use self::login::Credential;
+use crate::catalog_cache::CatalogCache;
 use crate::error::{Cause, Error, Result};
 use crate::peer::Peer;
 use crate::protocol::Protocol;
@@ -35,7 +36,7 @@ const CONNECTION_REJECTED: &str = "08004";
 #[derive(Default)]
 pub(crate) struct Common {
     cancel_keys: cancel::Keys,
-    catalog: state::CatalogCache,
+    catalog: CatalogCache<custom_settings::Names>,
 }
 
 pub(crate) struct Postgres {

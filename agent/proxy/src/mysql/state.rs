@@ -46,7 +46,7 @@ impl Identity {
 }
 
 impl Mysql {
-    pub(super) async fn read_state(&self, connection: &mut Connection<'_>) -> Result<State> {
+    pub(super) async fn read_state(&self, connection: &mut Connection<'_>, occasion: u64) -> Result<State> {
         let (ledger, idle_since) = (&self.tracker.ledger, Instant::now());
         let identity = Identity::read(connection).await?;
         let knows_database =
@@ -55,7 +55,9 @@ impl Mysql {
             return Err(Error::Unmovable(Cause::PreparedStatement));
         }
         check_stored_programs(connection, ledger).await?;
-        let names = variables::system_names(connection, &ledger.assigned).await?;
+        let cached = self.shared.mysql.system_variables.entry(occasion, &self.user, &[]);
+        let catalog = cached.get_or_try_init(|| variables::Catalog::read(connection)).await?;
+        let names = catalog.names_to_move(connection, &ledger.assigned).await?;
         let system_variables = variables::read(connection, names).await?;
         let names = variables::user_names(&self.shared, connection, self.greeting.connection_id(), idle_since).await?;
         // In another character set, the name would mean another variable.

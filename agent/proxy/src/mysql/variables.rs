@@ -1,13 +1,13 @@
 //! Finds a session's system and user variables, and reads their values as SQL literals.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
 use mysql_common::constants::{ColumnFlags, ColumnType};
 use regent_proxyapi::{USER_VARIABLES, UserVariables};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::connection::{Connection, Row, quote, text};
+use super::connection::{Connection, quote, text};
 use crate::agents::REQUEST_TIMEOUT;
 use crate::error::{Cause, Error, Result};
 use crate::shared::Shared;
@@ -29,16 +29,7 @@ const ALWAYS: &[&str] = &[
     "tx_read_only",
 ];
 /// These follow the current database or the server's progress.
-const NEVER: &[&str] = &[
-    "character_set_database",
-    "collation_database",
-    "gtid_binlog_pos",
-    "gtid_binlog_state",
-    "gtid_current_pos",
-    "gtid_executed",
-    "gtid_owned",
-    "gtid_purged",
-];
+const NEVER: &[&str] = &["character_set_database", "collation_database", "gtid_executed", "gtid_owned", "gtid_purged"];
 const USER_VARIABLES_MAX: usize = 1000;
 
 /// A variable as SQL, with its `@` or `@@`, and its value as a literal.
@@ -47,26 +38,52 @@ pub(super) type Assignment = (String, String);
 /// The agent's last list of user variables, and when it was requested. Sessions that wait together share one request.
 pub(super) type NameCache = Mutex<Option<(Instant, UserVariables)>>;
 
-/// The system variables that have to move, in alphabetical order. That puts a character set before its collation.
-pub(super) async fn system_names(connection: &mut Connection<'_>, assigned: &BTreeSet<Vec<u8>>) -> Result<Vec<String>> {
-    let (session, global) = (list(connection, "session").await?, list(connection, "global").await?);
-    let global: HashMap<_, _> = global.iter().filter_map(|row| row.split_first()).collect();
-    let mut names = Vec::new();
-    for (key, value) in session.iter().filter_map(|row| row.split_first()) {
-        let name = text(key)?;
-        let differs = global.get(key).is_some_and(|global| *global != value);
-        if (differs || ALWAYS.contains(&name) || assigned.contains(name.as_bytes())) && !NEVER.contains(&name) {
-            names.push(format!("@@{name}"));
-        }
-    }
-    names.sort();
-    if names.is_empty() { Err(Error::Unmovable(Cause::UnknownState)) } else { Ok(names) }
+/// A server's system variables. Listing them for each session would use up the drain.
+#[derive(Default)]
+pub(super) struct Catalog {
+    names: BTreeSet<String>,
+    /// A query for the names of those that differ from their global value.
+    differing: String,
 }
 
-async fn list(connection: &mut Connection<'_>, scope: &str) -> Result<Vec<Row>> {
-    let schema = if connection.is_mariadb { "information_schema" } else { "performance_schema" };
-    let columns = "CAST(LOWER(variable_name) AS BINARY), CAST(variable_value AS BINARY)";
-    Ok(connection.query(&format!("SELECT {columns} FROM {schema}.{scope}_variables LIMIT 100000")).await?.rows)
+impl Catalog {
+    pub(super) async fn read(connection: &mut Connection<'_>) -> Result<Self> {
+        let (names, global) = if connection.is_mariadb {
+            let scope = "information_schema.system_variables WHERE variable_scope";
+            (list(connection, &format!("{scope} <> 'GLOBAL'")).await?, list(connection, &format!("{scope} = 'SESSION'")).await?)
+        } else {
+            let session = list(connection, "performance_schema.session_variables").await?;
+            (session, list(connection, "performance_schema.global_variables").await?)
+        };
+        let tests: Vec<_> =
+            names.intersection(&global).map(|name| format!("IF(@@{name} <=> @@global.{name}, NULL, _binary'{name}')")).collect();
+        Ok(Self { differing: format!("SELECT CONCAT_WS(_binary' ', {}) a LIMIT 1", tests.join(", ")), names })
+    }
+
+    /// In alphabetical order, which puts a character set before its collation.
+    pub(super) async fn names_to_move(
+        &self,
+        connection: &mut Connection<'_>,
+        assigned: &BTreeSet<Vec<u8>>,
+    ) -> Result<Vec<String>> {
+        let differing = connection.query(&self.differing).await?.rows.concat().pop().ok_or(Cause::Protocol)?;
+        let wanted =
+            text(&differing)?.split(' ').chain(ALWAYS.iter().copied()).chain(assigned.iter().filter_map(|name| plain(name)));
+        let names: BTreeSet<_> = wanted.filter(|name| self.names.contains(*name)).collect();
+        Ok(names.iter().map(|name| format!("@@{name}")).collect())
+    }
+}
+
+async fn list(connection: &mut Connection<'_>, table: &str) -> Result<BTreeSet<String>> {
+    let rows = connection.query(&format!("SELECT CAST(LOWER(variable_name) AS BINARY) FROM {table} LIMIT 100000")).await?.rows;
+    Ok(rows
+        .iter()
+        .flatten()
+        .flatten()
+        .filter_map(|name| plain(name))
+        .filter(|name| !NEVER.contains(name))
+        .map(str::to_owned)
+        .collect())
 }
 
 /// All user variables, including those that triggers and procedures have set.

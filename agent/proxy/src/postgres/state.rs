@@ -1,10 +1,6 @@
 //! Reads a session's state from one server, and restores it on another.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
-
 use bytes::BytesMut;
-use tokio::sync::OnceCell;
 
 use super::Postgres;
 use super::batch::{Batch, OWN_STATEMENT, Replies, Row};
@@ -13,7 +9,6 @@ use super::wire::Parameters;
 use crate::error::{Cause, Error, Result, malformed};
 use crate::peer::Peer;
 use crate::relay::Relay;
-use crate::shared::lock;
 
 const TRUE: &[u8] = &[1];
 
@@ -85,21 +80,6 @@ struct Statement {
     parameter_types: Vec<u32>,
 }
 
-/// The names in each database's catalog, read once for each drain or survey. Accounts do not rely on each other's sessions.
-#[derive(Default)]
-pub(super) struct CatalogCache(Mutex<HashMap<CatalogKey, Arc<OnceCell<Names>>>>);
-
-/// The occasion, the account and the database.
-type CatalogKey = (u64, String, Vec<u8>);
-
-impl CatalogCache {
-    fn entry(&self, key: CatalogKey) -> Arc<OnceCell<Names>> {
-        let mut entries = lock(&self.0);
-        entries.retain(|(occasion, ..), _| *occasion == key.0);
-        Arc::clone(entries.entry(key).or_default())
-    }
-}
-
 impl Postgres {
     async fn run(&mut self, relay: &mut Relay, batch: Batch) -> Result<Replies> {
         let mut reported = Parameters::default();
@@ -119,7 +99,7 @@ impl Postgres {
         if let Some((_, cause)) = found.iter().zip(OBSTACLE_CAUSES).find(|(value, _)| value.as_deref() == Some(TRUE)) {
             return Err(Error::Unmovable(cause));
         }
-        let cached = self.shared.postgres.catalog.entry((occasion, self.startup.user.clone(), self.startup.database.clone()));
+        let cached = self.shared.postgres.catalog.entry(occasion, &self.startup.user, &self.startup.database);
         let mut names = cached.get_or_try_init(|| self.read_catalog(relay)).await?.clone();
         let (own, declared) = (&self.tracker.names, &self.shared.args.custom_setting);
         own.known.iter().map(Vec::as_slice).chain(declared.iter().map(String::as_bytes)).for_each(|name| names.add(name));

@@ -12,7 +12,16 @@ export const STATES = {
 } as const;
 export type State = keyof typeof STATES;
 
-const IN_PROGRESS = ["Starting", "Changing", "RollingOut", "Growing", "Upgrading", "WaitsForWindow", "FirstBackupRuns", "ProxyNotReady"];
+const IN_PROGRESS = [
+  "Starting",
+  "Changing",
+  "RollingOut",
+  "Growing",
+  "Upgrading",
+  "WaitsForWindow",
+  "FirstBackupRuns",
+  "ProxyNotReady",
+];
 const NOT_SETTINGS = ["created", "revision", "status"];
 
 export const fullName = ({ namespace, name }: DatabaseName) => `${namespace}/${name}`;
