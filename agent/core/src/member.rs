@@ -171,6 +171,8 @@ pub(crate) struct RunningOp {
     pub(crate) id: u64,
     pub(crate) op: Op,
     pub(crate) since: Clocks,
+    /// The member's newest epoch when the operation began.
+    pub(crate) epoch: Epoch,
 }
 
 // === impl Member ===

@@ -48,7 +48,7 @@ fn seeds_that_nobody_has_tried_break_no_invariant_either() {
 /// MariaDB: numbers that were given again hid them.
 #[test]
 fn seeds_in_which_a_replica_once_kept_what_its_primary_never_had_show_equal_rows() {
-    for seed in [2_000_045, 2_000_569, 2_001_775, 1_233_322_573] {
+    for seed in [2_000_045, 2_000_569, 2_001_775, 1_233_322_573, 1_963_405_189] {
         assert_eq!(run(Options::of(seed)).violation, None, "regent-sim --seed {seed} --trace");
     }
 }

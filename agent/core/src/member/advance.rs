@@ -56,7 +56,7 @@ impl Member {
             }
             _ => {}
         }
-        self.op = Some(RunningOp { id: self.op_next, op: op.clone(), since: now });
+        self.op = Some(RunningOp { id: self.op_next, op: op.clone(), since: now, epoch: self.record.newest });
         self.out.push_back(Output::Op { id: self.op_next, op });
     }
 

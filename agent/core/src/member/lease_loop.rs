@@ -146,7 +146,7 @@ impl Member {
 
     fn fence_softly(&mut self, now: Clocks) {
         self.op_next += 1;
-        self.op = Some(super::RunningOp { id: self.op_next, op: Op::SoftFence, since: now });
+        self.op = Some(super::RunningOp { id: self.op_next, op: Op::SoftFence, since: now, epoch: self.record.newest });
         self.out.push_back(Output::Op { id: self.op_next, op: Op::SoftFence });
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::backoff::{BACK_OFF_MAX, back_off};
 use super::orders::TO_BE_COPIED;
 use super::{Goal, HeldFacts, Member, Op, OpOutcome, Output, Server, What};
-use crate::ids::{EngineKind, MemberId};
+use crate::ids::{EngineKind, Epoch, MemberId};
 use crate::message::{Answer, Unfit};
 use crate::time::Clocks;
 
@@ -67,7 +67,7 @@ impl Member {
             (Op::TakeIn { .. }, outcome) => self.took_in(now, outcome),
             (Op::Freeze { .. }, outcome) => self.froze(outcome),
             (Op::Follow { primary, acknowledges, unsynced, .. }, outcome) => {
-                self.followed(now, primary, (acknowledges, unsynced), outcome);
+                self.followed(now, (running.epoch, primary), (acknowledges, unsynced), outcome);
             }
             (Op::Promote { .. }, OpOutcome::Done) => self.promoted(now),
             (Op::Promote { .. }, OpOutcome::Failed { reason, .. }) => self.doom(&format!("promotion failed: {reason}")),
@@ -111,16 +111,22 @@ impl Member {
         }
     }
 
-    fn followed(&mut self, now: Clocks, primary: MemberId, (acknowledges, unsynced): (bool, bool), outcome: OpOutcome) {
+    /// The histories were compared for `epoch`. That says nothing about a later epoch, even if it has the same primary.
+    fn followed(
+        &mut self,
+        now: Clocks,
+        (epoch, primary): (Epoch, MemberId),
+        (acknowledges, unsynced): (bool, bool),
+        outcome: OpOutcome,
+    ) {
         if !matches!(self.server, Server::Up(_)) || self.server == Server::Up(What::Doomed) {
             return;
         }
         match (outcome, &self.goal) {
-            (OpOutcome::Done, Goal::Follow { epoch, primary: wanted }) if *wanted == primary => {
-                self.server = Server::Up(What::Following { epoch: *epoch, primary, acknowledges, unsynced });
+            (OpOutcome::Done, Goal::Follow { primary: wanted, .. }) if *wanted == primary => {
+                self.server = Server::Up(What::Following { epoch, primary, acknowledges, unsynced });
                 self.status = None;
                 self.follow_failures = 0;
-                let epoch = *epoch;
                 if !self.record.has_data || self.record.received < Some(epoch) {
                     self.persist(|record| {
                         record.has_data = true;
