@@ -1,14 +1,11 @@
 //! The part of the agent that only authenticated callers can read, and that records their requests.
 
-use std::path::PathBuf;
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use regent_journal::Request;
 use serde_json::Value;
 
+use crate::ActError;
 use crate::query::Query;
-use crate::{ActError, ProxyBackend};
 
 /// The agent's journal and other private data.
 #[async_trait]
@@ -21,19 +18,6 @@ pub trait Diagnostics: Send + Sync {
 
     /// Sends a message to every notification target, and returns each result.
     async fn test_notifications(&self, actor: &str) -> Result<Value, ActError>;
-}
-
-/// What a cluster member adds to the API.
-#[derive(Clone, Default)]
-pub struct Auditing {
-    /// The file of named tokens, read at each request.
-    pub named_tokens_file: Option<PathBuf>,
-    /// Where requests are recorded.
-    pub diagnostics: Option<Arc<dyn Diagnostics>>,
-    /// Tokens with the role `proxy`, one on each line, read at each request. The file need not exist.
-    pub proxy_token_file: Option<PathBuf>,
-    /// Answers `regent proxy`.
-    pub proxies: Option<Arc<dyn ProxyBackend>>,
 }
 
 /// What [`Diagnostics::read`] is asked for.

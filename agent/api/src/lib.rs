@@ -31,7 +31,7 @@ mod slot;
 
 pub use backend::{ActError, Action, Backend, Cut, Hidden, NewPassword, ServerFacts};
 pub use certificates::Certificates;
-pub use diagnostics::{Auditing, Diagnostics, Topic};
+pub use diagnostics::{Diagnostics, Topic};
 pub use metrics::Metrics;
 pub use proxies::{ProxyBackend, ProxySessions};
-pub use server::{Api, ApiError, ApiOptions};
+pub use server::{Api, ApiError, ApiOptions, MemberServices};

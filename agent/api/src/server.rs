@@ -20,9 +20,10 @@ use crate::auth::Guard;
 use crate::backend::Backend;
 use crate::certificates::Certificates;
 use crate::connection::Connection;
-use crate::diagnostics::Auditing;
+use crate::diagnostics::Diagnostics;
 use crate::handler::{Handler, ProxyHandler};
 use crate::metrics::{Metrics, PortMetrics};
+use crate::proxies::ProxyBackend;
 
 /// Pause after a failed accept (no file descriptors left).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -79,6 +80,19 @@ pub struct Api {
     task: JoinHandle<()>,
 }
 
+/// What a cluster member adds to the API.
+#[derive(Clone, Default)]
+pub struct MemberServices {
+    /// The file of named tokens, read at each request.
+    pub named_tokens_file: Option<PathBuf>,
+    /// Where requests are recorded.
+    pub diagnostics: Option<Arc<dyn Diagnostics>>,
+    /// Tokens with the role `proxy`, one on each line, read at each request. The file need not exist.
+    pub proxy_token_file: Option<PathBuf>,
+    /// Answers `regent proxy`.
+    pub proxies: Option<Arc<dyn ProxyBackend>>,
+}
+
 // === impl ApiOptions ===
 
 impl ApiOptions {
@@ -108,20 +122,20 @@ impl Api {
     /// # Errors
     /// When the port cannot be opened.
     pub fn start(options: ApiOptions, backend: Arc<dyn Backend>, metrics: Arc<Metrics>) -> Result<Self, ApiError> {
-        Self::start_audited(options, backend, metrics, Auditing::default())
+        Self::start_for_member(options, backend, metrics, MemberServices::default())
     }
 
-    /// The same with named tokens and a journal.
+    /// The same with named tokens, a journal and proxies.
     ///
     /// # Errors
     /// When the port cannot be opened.
-    pub fn start_audited(
+    pub fn start_for_member(
         options: ApiOptions,
         backend: Arc<dyn Backend>,
         metrics: Arc<Metrics>,
-        auditing: Auditing,
+        services: MemberServices,
     ) -> Result<Self, ApiError> {
-        let Auditing { named_tokens_file, diagnostics, proxy_token_file, proxies } = auditing;
+        let MemberServices { named_tokens_file, diagnostics, proxy_token_file, proxies } = services;
         let failed = |source| ApiError::Listen { address: options.listen, source };
         let listener = listen(options.listen).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;

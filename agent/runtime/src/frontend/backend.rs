@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use regent_api::{ActError, Action, Api, ApiOptions, Auditing, Backend, Diagnostics, Metrics, ProxyBackend, ServerFacts};
+use regent_api::{ActError, Action, Api, ApiOptions, Backend, Diagnostics, MemberServices, Metrics, ProxyBackend, ServerFacts};
 use regent_consensus::ProposeError;
 use regent_core::backup::{BackupStatus, RestoreStatus};
 use regent_core::settings::Acknowledge;
@@ -69,13 +69,13 @@ pub(crate) fn serve(
         token_needs_tls: config.token_needs_tls,
         ..ApiOptions::new(SocketAddr::new(config.listen.host, config.listen.api))
     };
-    let auditing = Auditing {
+    let services = MemberServices {
         named_tokens_file: config.named_tokens_file.clone(),
         diagnostics,
         proxy_token_file: config.proxy_token_file.clone(),
         proxies,
     };
-    Ok(Api::start_audited(options, backend, metrics, auditing)?)
+    Ok(Api::start_for_member(options, backend, metrics, services)?)
 }
 
 /// The leader's view, with what this member alone knows of itself.
