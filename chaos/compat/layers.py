@@ -10,7 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 # From the bottom. A crate may use those of earlier lines only.
 CRATES = [
-    "core sys logformat connlimit login client access console",
+    "core sys logformat connlimit net login client access console",
     "supervisor certs doors journal proxyapi",
     "engine consensus api router proxy kube ctl controller",
     "archive",

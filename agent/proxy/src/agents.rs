@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use regent_client::{Connection, Method, Request};
+use regent_net::DnsCache;
 use regent_proxyapi::{LOGIN, Login, Proof, Verifier};
 use rustls::ClientConfig;
 use serde::Serialize;
@@ -31,6 +32,7 @@ const CONCURRENT_LOOKUPS: usize = 2;
 pub(crate) type Secret = Zeroizing<Vec<u8>>;
 
 pub(crate) struct Agents {
+    dns: Arc<DnsCache>,
     ca_file: PathBuf,
     token_file: PathBuf,
     /// A stale entry admits no client, because the server checks the key too.
@@ -40,9 +42,9 @@ pub(crate) struct Agents {
 
 impl Agents {
     /// Fails if the token or the CA cannot be read.
-    pub(crate) fn new(args: &Args) -> anyhow::Result<Self> {
+    pub(crate) fn new(args: &Args, dns: Arc<DnsCache>) -> anyhow::Result<Self> {
         let (ca_file, token_file) = (args.cacert.clone(), args.token_file.clone());
-        let agents = Self { ca_file, token_file, verifiers: Mutex::default(), lookups: Semaphore::new(CONCURRENT_LOOKUPS) };
+        let agents = Self { dns, ca_file, token_file, verifiers: Mutex::default(), lookups: Semaphore::new(CONCURRENT_LOOKUPS) };
         agents.credentials()?;
         Ok(agents)
     }
@@ -63,7 +65,8 @@ impl Agents {
         limit: Duration,
     ) -> anyhow::Result<T> {
         let ((config, token), body) = (self.credentials()?, serde_json::to_value(body)?);
-        let connecting = Connection::open(address, Some((config.into(), tls::unchecked_name())));
+        let resolved = timeout(REQUEST_TIMEOUT, self.dns.resolve(address)).await.context("cannot resolve the name")??;
+        let connecting = Connection::open(&*resolved, Some((config.into(), tls::unchecked_name())));
         let connection = timeout(REQUEST_TIMEOUT, connecting).await.context("cannot connect")?.map_err(explain)?;
         let request = Request { method: Method::POST, path, token: Some(&token), body: Some(&body) };
         let reply = timeout(limit, connection.send(address, request)).await.context("no reply")??;

@@ -10,7 +10,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::agents::REQUEST_TIMEOUT;
 use crate::args::host_name;
-use crate::random;
 use crate::shared::{Shared, Survey, lock};
 use crate::topology::{Drain, Task, Topology};
 
@@ -26,7 +25,7 @@ struct Follower {
 
 pub(crate) fn start(shared: &Arc<Shared>) {
     let topology = Mutex::new(Topology::new(&shared.args.agent));
-    let follower = Arc::new(Follower { shared: Arc::clone(shared), id: random::number(), topology });
+    let follower = Arc::new(Follower { shared: Arc::clone(shared), id: rand::random(), topology });
     for seed in &shared.args.agent {
         follower.spawn(seed, Task::Watch(seed.clone()));
     }

@@ -26,7 +26,6 @@ mod mysql;
 mod peer;
 mod postgres;
 mod protocol;
-mod random;
 mod relay;
 mod serve;
 mod session;

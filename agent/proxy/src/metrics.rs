@@ -17,9 +17,6 @@ pub(crate) struct Metrics {
     epoch: IntGauge,
 }
 
-/// Adds one to a gauge until it is dropped.
-pub(crate) struct Counted<'a>(&'a IntGauge);
-
 impl Metrics {
     pub(crate) fn new() -> Result<Self> {
         let registry = Registry::new();
@@ -58,17 +55,4 @@ impl Metrics {
 
 fn register<T: Collector + Clone + 'static>(registry: &Registry, metric: T) -> Result<T> {
     registry.register(Box::new(metric.clone())).map(|()| metric)
-}
-
-impl<'a> Counted<'a> {
-    pub(crate) fn new(gauge: &'a IntGauge) -> Self {
-        gauge.inc();
-        Self(gauge)
-    }
-}
-
-impl Drop for Counted<'_> {
-    fn drop(&mut self) {
-        self.0.dec();
-    }
 }

@@ -7,10 +7,11 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use socket2::{SockRef, TcpKeepalive};
+use regent_net::socket;
+use regent_net::user_timeout::{REVIEW_INTERVAL, UserTimeout};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_rustls::TlsStream;
 use tokio_util::io::{poll_read_buf, poll_write_buf};
 
@@ -49,9 +50,19 @@ pub(crate) struct Peer {
     read_size: usize,
     /// TLS may hold bytes that have left `output`.
     unflushed: bool,
+    user_timeout: UserTimeout,
+    next_review: Pin<Box<Sleep>>,
 }
 
 impl Stream {
+    fn socket(&self) -> Option<&TcpStream> {
+        match self {
+            Self::Plain(stream) => Some(stream),
+            Self::Tls(stream) => Some(stream.get_ref().0),
+            Self::Closed(_) => None,
+        }
+    }
+
     fn io(&mut self) -> Pin<&mut dyn Io> {
         match self {
             Self::Plain(stream) => Pin::new(stream),
@@ -73,13 +84,19 @@ impl Side {
 impl Peer {
     pub(crate) fn new(side: Side, stream: TcpStream) -> Self {
         // A client whose host has died must lose its session and its locks.
-        let keepalive =
-            TcpKeepalive::new().with_time(Duration::from_secs(10)).with_interval(Duration::from_secs(3)).with_retries(3);
-        if let Err(error) = stream.set_nodelay(true).and_then(|()| SockRef::from(&stream).set_tcp_keepalive(&keepalive)) {
-            tracing::debug!(%error, "Cannot set socket options");
+        socket::prepare(&stream);
+        let (input, output, user_timeout) = Default::default();
+        let next_review = Box::pin(sleep(REVIEW_INTERVAL));
+        Self {
+            side,
+            stream: Stream::Plain(stream),
+            input,
+            output,
+            read_size: SMALL_READ,
+            unflushed: false,
+            user_timeout,
+            next_review,
         }
-        let (input, output) = Default::default();
-        Self { side, stream: Stream::Plain(stream), input, output, read_size: SMALL_READ, unflushed: false }
     }
 
     pub(crate) fn is_tls(&self) -> bool {
@@ -120,6 +137,21 @@ impl Peer {
     }
 
     pub(crate) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+        if self.unflushed || !self.output.is_empty() {
+            self.user_timeout.after_write();
+        }
+        let flushed = self.poll_write(context);
+        while self.user_timeout.needs_review()
+            && self.next_review.as_mut().poll(context).is_ready()
+            && let Some(socket) = self.stream.socket()
+        {
+            self.user_timeout.review(socket);
+            self.next_review.as_mut().reset(Instant::now() + REVIEW_INTERVAL);
+        }
+        flushed
+    }
+
+    fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
         let side = self.side;
         while !self.output.is_empty() {
             self.unflushed = true;
@@ -186,10 +218,18 @@ impl Peer {
         self.stream = Stream::Closed(tokio::io::empty());
     }
 
+    async fn shut_down(&mut self) -> Result<()> {
+        self.flush().await?;
+        if let Some(socket) = self.stream.socket() {
+            self.user_timeout.before_shutdown(socket);
+        }
+        self.stream.io().shutdown().await.map_err(|error| self.side.gone(error))
+    }
+
     /// Sends what is left. It discards input for a moment, because a reset could overtake the last message.
     pub(crate) async fn close(&mut self) {
         let _closes_anyway = timeout(LINGER, async {
-            if self.flush().await.is_ok() && self.stream.io().shutdown().await.is_ok() {
+            if self.shut_down().await.is_ok() {
                 while self.read().await.is_ok() {
                     self.input.clear();
                 }

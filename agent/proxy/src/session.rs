@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use regent_connlimit::Slot;
+use regent_net::Gauged;
 use tokio::time::timeout;
 
 use crate::error::{Cause, Error, Result};
-use crate::metrics::Counted;
 use crate::peer::Peer;
 use crate::protocol::Protocol;
 use crate::relay::Relay;
@@ -44,7 +44,7 @@ pub(crate) async fn serve<P: Protocol>(shared: &Arc<Shared>, mut client: Peer, f
     match login {
         Ok(_) if !slot.keep() => return shared.metrics.refused.inc(),
         Ok((protocol, attachment, server)) => {
-            let _counted = Counted::new(&shared.metrics.sessions);
+            let _counted = Gauged::new(&shared.metrics.sessions);
             let (relay, token) = (Relay { client, server, busy_since: None }, attachment.target.token);
             let mut session = Session { shared, protocol, relay, from, token, attachment: Some(attachment) };
             let Err(error) = session.run().await;

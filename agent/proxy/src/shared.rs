@@ -3,9 +3,10 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use regent_net::DnsCache;
 use regent_proxyapi::UnmovableSession;
 use tokio::net::TcpStream;
-use tokio::sync::{broadcast, mpsc, watch};
+use tokio::sync::{Semaphore, broadcast, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +22,8 @@ use crate::{mysql, postgres};
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 const SURVEYS_MAX: usize = 4;
+/// If a drain is too short for all sessions, most of them should finish rather than none.
+const CONCURRENT_CAPTURES: usize = 32;
 
 pub(crate) struct Shared {
     pub(crate) args: Args,
@@ -32,6 +35,9 @@ pub(crate) struct Shared {
     pub(crate) stop: CancellationToken,
     pub(crate) postgres: postgres::Common,
     pub(crate) mysql: mysql::Common,
+    pub(crate) captures: Semaphore,
+    /// Watching an agent keeps its host in the cache, and so its server too.
+    dns: Arc<DnsCache>,
     /// Each [`Attachment`] holds a receiver.
     attached: watch::Sender<()>,
 }
@@ -51,8 +57,9 @@ pub(crate) struct Attachment {
 
 impl Shared {
     pub(crate) fn new(args: Args) -> anyhow::Result<Self> {
+        let dns = DnsCache::new();
         Ok(Self {
-            agents: Agents::new(&args)?,
+            agents: Agents::new(&args, Arc::clone(&dns))?,
             metrics: Metrics::new()?,
             route: watch::Sender::default(),
             identity: watch::Sender::new(Identity::from_files(&args).transpose()?.map(Arc::new)),
@@ -60,6 +67,8 @@ impl Shared {
             stop: CancellationToken::new(),
             postgres: postgres::Common::default(),
             mysql: mysql::Common::default(),
+            captures: Semaphore::new(CONCURRENT_CAPTURES),
+            dns,
             attached: watch::Sender::new(()),
             args,
         })
@@ -119,9 +128,10 @@ impl Shared {
         while Instant::now() < deadline {
             let attachment = self.attach(previous, deadline).await?;
             let target = Arc::clone(&attachment.target);
+            let connecting = async { TcpStream::connect(&*self.dns.resolve(&target.address).await?).await };
             tokio::select! {
                 () = self.superseded(target.token) => continue,
-                connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(&target.address)) => match connected {
+                connected = timeout(CONNECT_TIMEOUT, connecting) => match connected {
                     Ok(Ok(stream)) => return Ok((attachment, Peer::new(Side::Server, stream))),
                     Ok(Err(error)) => last_error = Some(format!("{}: {error}", target.address)),
                     Err(_) => last_error = Some(format!("{}: timed out", target.address)),

@@ -18,19 +18,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use regent_connlimit::{Limiter, Seat, Seats, Slot};
+use regent_net::socket::{prepare, reset};
+use regent_net::{DnsCache, Gauged};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::hold::{Gauged, Hold, client_gone, rewatch};
+use crate::hold::{Hold, client_gone, rewatch};
 use crate::lanes::Lanes;
 use crate::metrics::{PortMetrics, Refusal};
-use crate::names::Names;
 use crate::origins::Origins;
 use crate::pending_login::{First, Speaks, introduces_itself};
 use crate::session::{Reached, Session};
-use crate::socket::{prepare, reset};
 use crate::table::Table;
 
 /// Limit of the first attempt to connect, and of any. When many held connections are released together they may overflow the
@@ -60,7 +60,7 @@ pub(crate) struct Port {
     /// The current route.
     pub(crate) table: watch::Receiver<Arc<Table>>,
     /// Where they are.
-    pub(crate) names: Arc<Names>,
+    pub(crate) dns: Arc<DnsCache>,
     /// Which of them are told from where a client comes.
     pub(crate) origins: Arc<Origins>,
     /// Whether any may be: clients do not say it themselves.
@@ -252,7 +252,7 @@ impl Port {
     }
 
     async fn connect(&self, client: &TcpStream, address: &str) -> io::Result<TcpStream> {
-        let mut server = TcpStream::connect(self.names.find(address).await?).await?;
+        let mut server = TcpStream::connect(&*self.dns.resolve(address).await?).await?;
         self.origins.introduce(client, &mut server, address).await?;
         Ok(server)
     }

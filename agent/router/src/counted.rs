@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use prometheus::IntCounter;
+use regent_net::socket::acknowledge_at_once;
+use regent_net::user_timeout::UserTimeout;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::origins::Beginning;
 use crate::pending_login::PendingLogin;
-use crate::socket::acknowledge_at_once;
-use crate::user_timeout::UserTimeout;
 
 /// So many packets to a client may belong to its login.
 const LOGIN: u8 = 16;
@@ -123,7 +123,7 @@ mod tests {
         client.set_recv_buffer_size(8 << 10)?;
         let client = client.connect(listener.local_addr()?).await?;
         let (stream, _) = listener.accept().await?;
-        crate::socket::prepare(&stream);
+        regent_net::socket::prepare(&stream);
         set_socket_send_buffer_size(&stream, 2 * LONG_REPLY)?;
         let written = IntCounter::new("written", "Bytes.").expect("a counter");
         Ok((client, Counted::to_client(stream, &written, &Arc::new(PendingLogin::new(Speaks::Server)))))

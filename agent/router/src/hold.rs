@@ -9,8 +9,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use prometheus::IntGauge;
 use regent_connlimit::{Limiter, Slot};
+use regent_net::Gauged;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -25,9 +25,6 @@ pub(crate) struct Hold {
     /// When the patience ends.
     pub(crate) deadline: Instant,
 }
-
-/// Counts as long as it lives.
-pub(crate) struct Gauged(IntGauge);
 
 // === impl Hold ===
 
@@ -59,22 +56,6 @@ impl Hold {
             Some((place, _)) => place.sent_away().await,
             None => pending().await,
         }
-    }
-}
-
-// === impl Gauged ===
-
-impl Gauged {
-    /// +1 until dropped.
-    pub(crate) fn new(gauge: &IntGauge) -> Self {
-        gauge.inc();
-        Self(gauge.clone())
-    }
-}
-
-impl Drop for Gauged {
-    fn drop(&mut self) {
-        self.0.dec();
     }
 }
 

@@ -8,13 +8,13 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use mio::{Events, Poll, Token, Waker};
+use regent_net::user_timeout::REVIEW_INTERVAL;
 use slab::Slab;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::polled::Polled;
 use crate::session::{Session, Turn};
-use crate::user_timeout::REVIEW_INTERVAL;
 
 /// The sockets of session `n` are `2 n` and `2 n + 1`.
 const BELL: Token = Token(usize::MAX);

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use regent_connlimit::Limiter;
+use regent_net::socket::reset;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::task::TaskTracker;
 
 use crate::connection::Port;
 use crate::lanes::Lanes;
 use crate::metrics::Refusal;
-use crate::socket::reset;
 
 /// Connections that the kernel may hold before they are accepted.
 const BACKLOG: u32 = 1024;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use prometheus::Registry;
 use regent_connlimit::{Limiter, Limits, Seats, Yields};
+use regent_net::DnsCache;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -18,9 +19,9 @@ use crate::connection::{Kind, Port};
 use crate::lanes::Lanes;
 use crate::listener::{accept, listen};
 use crate::metrics::RouterMetrics;
-use crate::names::Names;
 use crate::origins::Origins;
 use crate::pending_login::{SEATS, Speaks};
+use crate::prefetch;
 use crate::route::Route;
 use crate::table::{Stale, Table};
 
@@ -109,17 +110,17 @@ impl Router {
         // An address may have them all, for pools are large: but who has fewer takes from who has most.
         let doors = |all| Limiter::new(Limits { all, each: all, yields: Yields::Newest });
         let (connections, places) = (doors(options.max_connections), doors(options.max_held));
-        let names = Names::new();
+        let dns = DnsCache::new();
         let origins = Arc::<Origins>::default();
         tasks.spawn({
-            let (keep, stop) = (Arc::clone(&names).keep(table.clone()), stop.clone());
+            let (keep, stop) = (prefetch::run(Arc::clone(&dns), table.clone()), stop.clone());
             async move { stop.run_until_cancelled(keep).await }
         });
         let port = |kind, name| {
             Arc::new(Port {
                 kind,
                 table: table.clone(),
-                names: Arc::clone(&names),
+                dns: Arc::clone(&dns),
                 origins: Arc::clone(&origins),
                 tells_origins: options.tells_origins,
                 speaks: options.speaks,

@@ -8,18 +8,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use regent_connlimit::{Seat, Slot};
+use regent_net::Gauged;
+use regent_net::socket::{mark_orderly, mark_reset, prepare};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::connection::Port;
 use crate::counted::Counted;
-use crate::hold::Gauged;
 use crate::metrics::Refusal;
 use crate::origins::Beginning;
 use crate::pending_login::PendingLogin;
 use crate::polled::Polled;
 use crate::relay::Relay;
-use crate::socket::{mark_orderly, mark_reset, prepare};
 
 /// A server that has taken the connection.
 pub(crate) struct Reached {

@@ -6,7 +6,6 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use crate::random;
 use crate::shared::{Shared, lock};
 use crate::topology::Token;
 
@@ -27,7 +26,7 @@ impl Registration {
     /// The ID is random, so that other proxies are unlikely to have it.
     pub(super) fn new(shared: &Arc<Shared>) -> Self {
         let mut ids = lock(&shared.mysql.connection_ids);
-        let mut client_id = FIRST_ID + random::number() as u32 % (FIRST_ID / 2);
+        let mut client_id = FIRST_ID + rand::random_range(0..FIRST_ID / 2);
         while ids.contains_key(&client_id) {
             client_id += 1;
         }

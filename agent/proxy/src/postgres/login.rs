@@ -12,7 +12,6 @@ use super::wire::{self, Frame, Parameters, request, split_string};
 use crate::agents::Secret;
 use crate::error::{Cause, Error, Result, malformed};
 use crate::peer::{LOGIN_MAX, Peer};
-use crate::random;
 use crate::shared::Shared;
 
 // The codes of authentication messages.
@@ -118,12 +117,12 @@ async fn bridge_scram(
 ) -> Result<Credential> {
     let initial = ask(client, SASL, scram::mechanisms(binding.is_some()).as_bytes()).await?;
     let upstream = begin_scram(server, &mut client.output).await?;
-    let exchange = ScramServer::new(&initial, binding, &scram::nonce(random::bytes()), &upstream.salt).ok_or(Cause::Protocol)?;
+    let exchange = ScramServer::new(&initial, binding, &scram::nonce(rand::random()), &upstream.salt).ok_or(Cause::Protocol)?;
     let proof = exchange.proof(&ask(client, SASL_CONTINUE, exchange.server_first.as_bytes()).await?).ok_or(Cause::Protocol)?;
     let auth_message = proof.challenge.clone();
     let Some((key, verifier)) = recover_key(shared, user, proof).await? else {
         // A wrong key lets the server log, delay and word the failure.
-        frontend::sasl_response(upstream.last(&random::bytes::<32>()).as_bytes(), &mut server.output).map_err(malformed)?;
+        frontend::sasl_response(upstream.last(&rand::random::<[u8; 32]>()).as_bytes(), &mut server.output).map_err(malformed)?;
         read_request(server, &mut client.output).await?;
         return Err(Cause::Protocol.into());
     };
@@ -133,7 +132,7 @@ async fn bridge_scram(
 }
 
 async fn begin_scram(server: &mut Peer, to_client: &mut BytesMut) -> Result<ScramClient> {
-    let nonce = scram::nonce(random::bytes());
+    let nonce = scram::nonce(rand::random());
     frontend::sasl_initial_response(SCRAM_SHA_256, ScramClient::first(&nonce).as_bytes(), &mut server.output)
         .map_err(malformed)?;
     let Message::AuthenticationSaslContinue(body) = read_request(server, to_client).await? else {

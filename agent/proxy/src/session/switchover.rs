@@ -5,15 +5,15 @@
 //!                                                 └─ new primary ──► log in, restore, continue
 //! ```
 
+use std::pin::pin;
 use std::time::Duration;
 
+use regent_net::Gauged;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Session;
 use crate::error::{Cause, Error, Result};
-use crate::metrics::Counted;
 use crate::protocol::Protocol;
-use crate::random;
 use crate::shared::RECONNECT_PAUSE;
 use crate::topology::Drain;
 use crate::tracker::{Gate, Phase, Tracker as _};
@@ -22,6 +22,8 @@ use crate::tracker::{Gate, Phase, Tracker as _};
 const NEXT_REQUEST: Duration = Duration::from_millis(50);
 /// Long transactions are held this long before the demotion, so that it interrupts no request.
 const MARGIN: Duration = Duration::from_millis(100);
+/// A request that came late in a hold yields for up to this long to the logins of those that have waited longer.
+const YIELD_MAX: Duration = Duration::from_millis(150);
 /// Idle sessions log in at random times in this range, after the busy ones.
 const IDLE_DELAY_MS: std::ops::Range<u64> = 1000..4000;
 
@@ -41,9 +43,16 @@ impl<P: Protocol> Session<'_, P> {
             }
             Err(error) => return Err(error),
         };
-        let deadline = shared.hold_deadline();
-        self.hold(state.as_ref().err().copied(), deadline).await?;
+        let (held_at, mut requested_at, mut deadline) = (Instant::now(), None, shared.hold_deadline());
+        self.hold(state.as_ref().err().copied(), deadline, &mut requested_at).await?;
         if self.attachment.is_none() {
+            if let Some(requested_at) = requested_at {
+                sleep(YIELD_MAX.min(requested_at - held_at)).await;
+            } else {
+                let delay = Duration::from_millis(rand::random_range(IDLE_DELAY_MS));
+                shared.stop.run_until_cancelled(self.has_request_within(delay)).await.ok_or(Cause::Shutdown)??;
+                deadline = shared.hold_deadline();
+            }
             Box::pin(self.move_to_primary(&state?, deadline)).await?;
         }
         self.protocol.set_held(false);
@@ -63,8 +72,7 @@ impl<P: Protocol> Session<'_, P> {
             if self.phase() != Phase::Idle {
                 return Ok(Some(Err(Cause::Transaction)));
             }
-            let captured = timeout(shared.args.hold_timeout, Box::pin(self.protocol.capture(&mut self.relay, drain.id))).await;
-            let state = self.verdict(captured.map_err(|_| Cause::UnknownState)?)?;
+            let state = self.capture(drain).await?;
             let may_pass = state.as_ref().is_err_and(|cause| cause.may_pass()) && drain.began.elapsed() < drain.budget / 2;
             if !may_pass || !self.has_request_within(NEXT_REQUEST * 4).await? {
                 return Ok(Some(state));
@@ -72,6 +80,17 @@ impl<P: Protocol> Session<'_, P> {
             self.protocol.set_held(false);
             self.protocol.tracker().client_data(&mut self.relay.client.input, &mut self.relay.server.output, Gate::Open)?;
         }
+    }
+
+    async fn capture(&mut self, drain: Drain) -> Result<Result<P::State, Cause>> {
+        let shared = self.shared;
+        let captured = timeout(shared.args.hold_timeout, async {
+            // The limit ends with the drain, so that blocked queries cannot keep other sessions waiting.
+            let _permit = timeout_at(drain.began + drain.budget, shared.captures.acquire()).await;
+            Box::pin(self.protocol.capture(&mut self.relay, drain.id)).await
+        })
+        .await;
+        self.verdict(captured.map_err(|_| Cause::UnknownState)?)
     }
 
     async fn finish_transaction(&mut self, drain: Drain) -> Result<()> {
@@ -100,13 +119,20 @@ impl<P: Protocol> Session<'_, P> {
     }
 
     /// Waits for a primary. The session is attached again only if its connection still leads there.
-    async fn hold(&mut self, unmovable: Option<Cause>, deadline: Instant) -> Result<()> {
+    async fn hold(&mut self, unmovable: Option<Cause>, deadline: Instant, requested_at: &mut Option<Instant>) -> Result<()> {
         let shared = self.shared;
-        let _counted = Counted::new(&shared.metrics.held);
+        let _counted = Gauged::new(&shared.metrics.held);
         self.attachment = None;
+        let mut client_gone = pin!(async {
+            if let Err(error) = self.relay.client.fill(1).await {
+                return error;
+            }
+            *requested_at = Some(Instant::now());
+            self.relay.client.closed().await
+        });
         tokio::select! {
             biased;
-            error = self.relay.client.closed() => return Err(error),
+            error = &mut client_gone => return Err(error),
             _ = self.relay.server.closed() => {}
             () = shared.superseded(self.token) => {}
             attached = shared.attach(Some(self.token), deadline) => {
@@ -121,18 +147,13 @@ impl<P: Protocol> Session<'_, P> {
             return Err(cause.into());
         }
         tokio::select! {
-            error = self.relay.client.closed() => Err(error),
+            error = client_gone => Err(error),
             attached = shared.attach(Some(self.token), deadline) => attached.map(drop),
         }
     }
 
-    async fn move_to_primary(&mut self, state: &P::State, mut deadline: Instant) -> Result<()> {
+    async fn move_to_primary(&mut self, state: &P::State, deadline: Instant) -> Result<()> {
         let shared = self.shared;
-        if self.relay.client.input.is_empty() {
-            let delay = Duration::from_millis(IDLE_DELAY_MS.start + random::number() % (IDLE_DELAY_MS.end - IDLE_DELAY_MS.start));
-            shared.stop.run_until_cancelled(self.has_request_within(delay)).await.ok_or(Cause::Shutdown)??;
-            deadline = shared.hold_deadline();
-        }
         loop {
             let (attachment, server) = tokio::select! {
                 biased;

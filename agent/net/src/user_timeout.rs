@@ -1,7 +1,7 @@
 //! Suspends `TCP_USER_TIMEOUT` while a peer reads slowly.
 //!
 //! A client whose machine has died must soon lose its session and its locks. But the kernel applies that timeout to a closed receive
-//! window too, as in a dump into a slow pipe. The router therefore looks for unsent data well before the timeout expires.
+//! window too, as in a dump into a slow pipe. The caller therefore looks for unsent data well before the timeout expires.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -13,11 +13,11 @@ use socket2::SockRef;
 use crate::socket::{USER_TIMEOUT_MS, be_patient};
 
 /// How often [`UserTimeout::review`] must be called.
-pub(crate) const REVIEW_INTERVAL: Duration = Duration::from_millis(USER_TIMEOUT_MS as u64 / 3);
+pub const REVIEW_INTERVAL: Duration = Duration::from_millis(USER_TIMEOUT_MS as u64 / 3);
 
 /// The state of the timeout on one socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum UserTimeout {
+pub enum UserTimeout {
     /// It applies, and nothing was written since the last review.
     #[default]
     Idle,
@@ -30,19 +30,28 @@ pub(crate) enum UserTimeout {
 }
 
 impl UserTimeout {
-    pub(crate) fn after_write(&mut self) {
+    /// Call it after each write.
+    pub fn after_write(&mut self) {
         if *self == Self::Idle {
             *self = Self::Written;
         }
     }
 
-    pub(crate) fn before_shutdown(&mut self, socket: impl AsFd) {
+    /// The last review.
+    pub fn before_shutdown(&mut self, socket: impl AsFd) {
         self.review(socket);
         *self = Self::Final;
     }
 
-    pub(crate) fn review(&mut self, socket: impl AsFd) {
-        if matches!(self, Self::Idle | Self::Final) {
+    /// Whether a review could change anything.
+    #[must_use]
+    pub fn needs_review(self) -> bool {
+        matches!(self, Self::Written | Self::Suspended)
+    }
+
+    /// Suspends the timeout if `socket` has unsent data, and restores it otherwise.
+    pub fn review(&mut self, socket: impl AsFd) {
+        if !self.needs_review() {
             return;
         }
         // If the kernel cannot tell, keeping a dead session longer is better than dropping a live one.

@@ -17,7 +17,7 @@ const KEEPALIVE_COUNT: u32 = 3;
 pub(crate) const USER_TIMEOUT_MS: u32 = 15_000;
 
 /// Sets `stream` up for forwarding. A kernel that refuses one of these options still forwards.
-pub(crate) fn prepare(stream: &TcpStream) {
+pub fn prepare(stream: &TcpStream) {
     let result: io::Result<()> = (|| {
         stream.set_nodelay(true)?;
         sockopt::set_socket_keepalive(stream, true)?;
@@ -42,27 +42,27 @@ pub(crate) fn be_patient(stream: impl AsFd, is_patient: bool) {
 /// Lets the kernel acknowledge what comes next without its usual 40 ms of waiting for an answer to go with it. Some drivers
 /// (sqlx) leave Nagle's algorithm on and send two packets in a row, as MySQL's login by TLS begins: the second one would wait
 /// for the acknowledgement of the first. The kernel forgets this with the next packet that is sent.
-pub(crate) fn acknowledge_at_once(stream: impl AsFd) {
+pub fn acknowledge_at_once(stream: impl AsFd) {
     if let Err(error) = sockopt::set_tcp_quickack(stream, true) {
         tracing::debug!(%error, "the client's first packets are acknowledged late");
     }
 }
 
 /// Ends `stream` by a reset instead of an orderly close: its peer must not take the end for a clean one.
-pub(crate) fn reset(stream: TcpStream) {
+pub fn reset(stream: TcpStream) {
     mark_reset(&stream);
     drop(stream);
 }
 
 /// Makes the later close of `stream` a reset.
-pub(crate) fn mark_reset(stream: &TcpStream) {
+pub fn mark_reset(stream: &TcpStream) {
     if let Err(error) = sockopt::set_socket_linger(stream, Some(Duration::ZERO)) {
         tracing::debug!(%error, "linger not set: the peer sees an orderly close");
     }
 }
 
 /// Takes that back: what `stream` has not sent when it is closed still goes out.
-pub(crate) fn mark_orderly(stream: impl AsFd) {
+pub fn mark_orderly(stream: impl AsFd) {
     if let Err(error) = sockopt::set_socket_linger(stream, None) {
         tracing::debug!(%error, "linger not cleared: the peer may see a reset");
     }
