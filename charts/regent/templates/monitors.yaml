@@ -16,19 +16,21 @@ spec:
   endpoints:
     # Figures of a Database name its own namespace.
     - { port: metrics, interval: {{ .interval }}, honorLabels: true }
----
 {{- end }}
 {{- end }}
 {{- with .Values.metrics.podMonitor }}
 {{- if .enabled }}
+{{- $monitor := . }}
+{{- range $kind := ternary (list "agents" "proxies") (list "agents") (($.Values.databases).enabled | default false) }}
+---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ include "regent.fullname" $ }}-agents
+  name: {{ include "regent.fullname" $ }}-{{ $kind }}
   namespace: {{ $.Release.Namespace }}
   labels:
     {{- include "regent.labels" $ | nindent 4 }}
-    {{- with .labels }}{{ toYaml . | nindent 4 }}{{- end }}
+    {{- with $monitor.labels }}{{ toYaml . | nindent 4 }}{{- end }}
 spec:
   namespaceSelector:
     {{- if $.Values.watchNamespaces }}
@@ -36,14 +38,22 @@ spec:
     {{- else }}
     any: true
     {{- end }}
+  {{- if eq $kind "proxies" }}
+  selector:
+    matchExpressions: [{ key: regent.dev/proxy, operator: Exists }]
+  podMetricsEndpoints:
+    - { port: status, interval: {{ $monitor.interval }} }
+  {{- else }}
   selector:
     matchLabels: { regent.dev/inject: enabled }
   podMetricsEndpoints:
     # By number: the agent is an init container, and some versions of the operator find named ports of ordinary ones only.
     - portNumber: 8008
       path: /metrics
-      interval: {{ .interval }}
+      interval: {{ $monitor.interval }}
       # The agent says itself which cluster and member it is.
       honorLabels: true
+  {{- end }}
+{{- end }}
 {{- end }}
 {{- end }}
