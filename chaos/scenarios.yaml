@@ -84,8 +84,8 @@ rows:
   - name: manual/operate
     engines: [postgres]
     needs: [root, micromamba]
-    seconds: 110
-    run: chaos/manual/run.sh test_pages.py -k 'switchover or haproxy or parameters or add_replica'
+    seconds: 140
+    run: chaos/manual/run.sh test_pages.py -k 'switchover or haproxy or session_proxy or parameters or add_replica'
   - name: manual/backup
     engines: [postgres]
     needs: [root, micromamba]

@@ -1,6 +1,8 @@
 """The example cluster of the manual."""
 
-from page import execute, run
+from pathlib import Path
+
+from page import execute, init_pid, run
 
 PREPARE_HOSTS = ("Create certificates and passwords", "Copy the files", "Write the configuration", "Set up the services")
 CREATE_ORDERS = "DROP TABLE IF EXISTS orders; CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id"
@@ -23,6 +25,13 @@ def orders(member: int = 1, port: int = 6001, table: str = "orders") -> list[int
 
 def succeeds(host: str, script: str) -> bool:
     return execute(host, script).returncode == 0
+
+
+def copy(file: str, directory: str) -> None:
+    """Like `scp HOST:FILE HOST:DIRECTORY`."""
+    places = (place.split(":") for place in (file, directory))
+    source, target = (Path(f"/proc/{init_pid(host)}/root{path}") for host, path in places)
+    (target / source.name).write_bytes(source.read_bytes())
 
 
 def wait_for_members() -> None:

@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from hosts import CREATE_ORDERS, ORDERS, PREPARE_HOSTS, orders, promote_m1, psql, sql, succeeds, wait_for_members
+from hosts import CREATE_ORDERS, ORDERS, PREPARE_HOSTS, copy, orders, promote_m1, psql, sql, succeeds, wait_for_members
 from page import Page, run
 
 ENABLE_BACKUPS = ("Configure the repository", "Start the archiver", "Check")
@@ -67,6 +67,28 @@ def test_haproxy(cluster: None) -> None:
     sql("INSERT INTO orders VALUES (1001)", member=5, port=5000)
     assert orders(member=5, port=5000) == [*ORDERS, 1001]
     page.paste("Rollback")
+    page.assert_all_executed()
+
+
+def test_session_proxy(cluster: None) -> None:
+    page = Page("connect/proxy")
+    page.paste("Create a token")
+    for host in ("db3", "db2", "db1"):
+        copy("db1:/etc/regent/named-tokens", f"{host}:/etc/regent")
+        run(host, "echo 'named_tokens_file: /etc/regent/named-tokens' >> /etc/regent/regent.yaml; systemctl restart regent-agent")
+        promote_m1()
+    for file in ("/root/proxy-token", "/etc/regent/tls/ca.pem", "/usr/bin/regent"):
+        copy(f"db1:{file}", "app:/root")
+    copy("admin:/root/agent/systemd/regent-proxy.service", "app:/root")
+    page.paste("Start the proxy")
+    client = f"PGPASSWORD={run('db1', 'cat /etc/regent/app')} psql -At 'host=127.0.0.1 port=6000 user=app sslmode=require'"
+    watch = r"SET app.t = 7; SELECT current_setting('app.t'), inet_server_addr() \watch 0.2"
+    run("app", f'{client} <<< "{watch}" > session 2>&1 &')
+    run("app", "tail -1 session", "7|10.0.0.1", poll=True)
+    run("db1", "regentctl switchover --to m2 --yes")
+    run("app", "tail -1 session", "7|10.0.0.2", poll=True)
+    page.paste("Rollback")
+    run("app", "cat session", "…[shutdown]", poll=True)
     page.assert_all_executed()
 
 

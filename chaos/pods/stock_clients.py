@@ -13,14 +13,9 @@ from commands import CHAOS, run, step, wait_for
 from database import Database
 from kubernetes import ENGINE, POSTGRES
 from statefulset import Login
+from stock_pools import POOLS
 
 WORKERS = 2
-POOLS = {
-    "java": "java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp .:lib/* Client",
-    "python": "venv/bin/python client.py",
-    "node": "node client.js",
-    "go": "./client",
-}
 Address = tuple[str, int]
 
 
@@ -45,7 +40,7 @@ class StockClients:
     def start_pools(self, route: str, address: Address) -> None:
         installed, login = run(CHAOS / "apps/install.sh", quiet=True).strip(), self.database.login("app")
         target = f"DB_ENGINE={ENGINE} DB_HOST={address[0]} DB_PORT={address[1]} DB_USER={login.user} DB_PASSWORD={login.password}"
-        for language, program in POOLS.items():
+        for language, program in POOLS.values():
             name, command = f"{language} by {route}", f"{target} DB_NAME=app DB_TLS=true DB_TIMEOUTS=false {program}"
             self.writers[name] = self._start(name, ["env", f"--chdir={installed}/{language}", *command.split()])
 

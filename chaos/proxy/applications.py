@@ -9,17 +9,10 @@ from pathlib import Path
 
 from commands import CHAOS, run, wait_for
 from machine import ENGINE, PASSWORD, directory
+from stock_pools import POOLS
 from tls_cluster import Command, TlsCluster, running
 
 WORKERS = 3
-POOLS = {
-    # The optimizing compiler and a parallel collector would take CPU time from the servers.
-    "HikariCP": ("java", "java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp .:lib/* Client"),
-    # So would PyMySQL, which parses the system's CA bundle for each connection.
-    "SQLAlchemy": ("python", "SSL_CERT_FILE=/dev/null venv/bin/python client.py"),
-    "Node.js": ("node", "node client.js"),
-    "Go": ("go", "./client"),
-}
 _ID_RANGES = itertools.pairwise(itertools.count(step=100_000_000))
 
 
@@ -34,6 +27,10 @@ class Request:
     started_ms: int
     ended_ms: int
     outcome: str
+
+    @property
+    def ms(self) -> int:
+        return self.ended_ms - self.started_ms
 
 
 class Application:

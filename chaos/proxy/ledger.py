@@ -3,6 +3,7 @@
 import math
 from collections import Counter
 from dataclasses import dataclass
+from statistics import median_low
 from typing import Any
 
 from applications import WORKERS, Application, Request, now_ms
@@ -49,8 +50,16 @@ def tally(requests: list[Request], copies: Counter[int], since_ms: int = 0) -> d
         "errors": sum(request.outcome != "committed" for request in requests),
         "lost": sum(request.outcome.startswith("committed") and copies[request.row] == 0 for request in requests),
         "duplicated": sum(copies[request.row] > 1 for request in requests),
-        "longest_ms": max(request.ended_ms - request.started_ms for request in requests if request.ended_ms > since_ms),
+        "longest_ms": max(request.ms for request in requests if request.ended_ms > since_ms),
     }
+
+
+def usual_durations(applications: list[Application]) -> dict[int, int]:
+    """By row, the median duration of its client's requests."""
+    usual: dict[int, int] = {}
+    for requests in (application.requests() for application in applications):
+        usual |= dict.fromkeys((request.row for request in requests), median_low(request.ms for request in requests))
+    return usual
 
 
 @dataclass
@@ -66,17 +75,19 @@ class Round:
         """The gap in `regentctl history`."""
         return round(math.fsum(ms for phase, ms in self.promotion["phases_ms"].items() if phase != "publish"))
 
-    def pause(self, requests: list[Request], began_ms: dict[int, int]) -> dict[str, int]:
+    def pause(self, requests: list[Request], began_ms: dict[int, int], usual_ms: dict[int, int]) -> dict[str, int]:
+        """A request's pause is the time that it took beyond the usual for its client."""
         during = [request for request in requests if self.started_ms < request.ended_ms <= self.ended_ms]
         # A request that ends later was held, perhaps after its commit. It must not raise the bound.
         before = [request for request in during if request.row in began_ms and request.ended_ms < self.promotion["at_ms"]]
         transaction_ms = max((request.ended_ms - began_ms[request.row] for request in before), default=0)
         bound_ms = self.switchover_ms + transaction_ms + ALLOWANCE_MS
-        longest_ms = max(request.ended_ms - request.started_ms for request in during)
+        pause_ms = max(request.ms - usual_ms[request.row] for request in during)
         return {
             "switchover": self.switchover_ms,
             "longest_open_transaction": transaction_ms,
             "bound": bound_ms,
-            "longest_request": longest_ms,
-            "request_minus_bound": longest_ms - bound_ms,
+            "longest_request": max(request.ms for request in during),
+            "longest_pause": pause_ms,
+            "pause_minus_bound": pause_ms - bound_ms,
         }

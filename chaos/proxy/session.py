@@ -1,5 +1,8 @@
 """A client's session through psycopg or PyMySQL, and what it sees of a switchover."""
 
+import ctypes
+import socket
+import struct
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -55,6 +58,29 @@ class Session:
     def close(self) -> None:
         with suppress(*ERRORS):
             self.driver.close()
+
+    def fileno(self) -> int:
+        return int((self.driver if POSTGRES else self.driver._sock).fileno())
+
+    def drop_incoming_packets(self) -> None:
+        """The kernel then acknowledges nothing, like a host that has lost power."""
+        so_attach_filter, return_zero = 26, ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))
+        with socket.fromfd(self.fileno(), socket.AF_INET, socket.SOCK_STREAM) as same:
+            same.setsockopt(socket.SOL_SOCKET, so_attach_filter, struct.pack("HP", 1, ctypes.addressof(return_zero)))
+
+    def send(self, text: str) -> None:
+        """Sends a query, and leaves its reply unread."""
+        if POSTGRES:
+            self.driver.pgconn.send_query(text.encode())
+        else:
+            self.driver._execute_command(pymysql.constants.COMMAND.COM_QUERY, text)
+
+    def receive(self) -> bytes:
+        """The first value of that reply."""
+        if POSTGRES:
+            return bytes(self.driver.pgconn.get_result().get_value(0, 0))
+        self.driver._read_query_result()
+        return str(self.driver._result.rows[0][0]).encode()
 
     def start_sleeping(self, observer: "Session", template: str = "SELECT {}") -> Future[list[tuple[Any, ...]]]:
         """Returns once the server runs a statement that takes ten minutes."""

@@ -7,10 +7,10 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from commands import run, step
+from commands import run, step, wait_for
 from figures import positive, print_table, write_report
 from machine import POSTGRES
-from proxy import Proxy
+from proxy import Proxy, switch_over
 from tls_cluster import TlsCluster
 
 WORKLOADS = ["select-only"] if POSTGRES else ["oltp_point_select", "oltp_read_only"]
@@ -19,6 +19,7 @@ ROUNDS = positive("ROUNDS", 5)
 ROUND_SECONDS = positive("ROUND_SECONDS", 5 if POSTGRES else 3)
 CLIENTS = positive("CLIENTS", 8)
 SESSIONS = positive("SESSIONS", 300)
+SETTINGS = {"max_connections": str(SESSIONS + 2 * CLIENTS + 50)}
 
 
 class Route(NamedTuple):
@@ -34,7 +35,7 @@ class Sample(NamedTuple):
 
 def test_throughput_and_memory() -> None:
     with TlsCluster(members=1) as cluster:
-        cluster.database["server_settings"] = {"max_connections": str(SESSIONS + 2 * CLIENTS + 50)}
+        cluster.database["server_settings"] = SETTINGS
         cluster.prepare()
         cluster.assert_tls_is_required()
         print()
@@ -48,6 +49,20 @@ def test_throughput_and_memory() -> None:
     rounds = {load: {name: [sample._asdict() for sample in samples[load][name]] for name in routes} for load in WORKLOADS}
     peer = run("pgbouncer", "--version").splitlines()[0] if POSTGRES else BASELINE
     write_report(baseline=peer, clients=CLIENTS, round_seconds=ROUND_SECONDS, medians=medians, memory=memory, rounds=rounds)
+
+
+def test_sessions_that_one_switchover_moves() -> None:
+    with TlsCluster(members=3) as cluster, ExitStack() as stack:
+        cluster.database["server_settings"] = SETTINGS
+        cluster.prepare()
+        proxy = stack.enter_context(Proxy(cluster, *cluster.proxy_flags))
+        for _ in range(SESSIONS):
+            stack.callback(cluster.connect(proxy.port).close)
+        fence_ms = round(switch_over(cluster)["phases_ms"]["fence"])
+        wait_for("every session to move or end", lambda: proxy.metric("moved_sessions_total") == proxy.metric("sessions"))
+        moved = proxy.metric("moved_sessions_total")
+        assert moved + proxy.metric("closed_sessions_total") == SESSIONS
+        print_table([{"sessions": SESSIONS, "moved": moved, "drain_and_demotion_ms": fence_ms}])
 
 
 def start_routes(stack: ExitStack, cluster: TlsCluster) -> dict[str, Route]:

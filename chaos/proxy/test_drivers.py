@@ -55,7 +55,8 @@ def run_suite(source, packages, cluster, port):
 
 
 def test_the_drivers_own_suite_cannot_tell_the_proxy_from_the_server():
-    source = upstream.debian_source(*(("psycopg3", "3.2.6") if POSTGRES else ("python-pymysql", "1.1.1")))
+    package = ("psycopg3", "3.2.6") if POSTGRES else ("python-pymysql", "1.1.1")
+    source = os.environ.get("DRIVER_SOURCE") or upstream.debian_source(*package)
     packages = upstream.python_packages(f"{PYTEST} {PSYCOPG}" if POSTGRES else PYTEST)
     # The suites change global state, so each run has its own server.
     with Cluster(backups=False) as one, Cluster(backups=False) as other, ThreadPoolExecutor() as threads:

@@ -17,6 +17,7 @@ from session import (
     SERVER_ID,
     SERVER_PORT,
     SET_TENANT,
+    SLEEP,
     TENANT,
     UNLOCK,
     Session,
@@ -200,6 +201,16 @@ def test_no_session_survives_a_possible_loss_of_commits(cluster, proxy):
         assert proxy.metric("closed_sessions_total", reason="data_loss") == 1
     finally:
         cluster.ctl("config", "set", "durability=sync")
+
+
+def test_a_dead_client_loses_its_lock_and_a_slow_reader_keeps_its_session(proxy):
+    slow, dead, other = Session(proxy.port), Session(proxy.port, LOCK.format(7)), Session(proxy.port)
+    slow.send("SELECT repeat('x', 15000000)")
+    # Keepalive does not apply while a reply is unacknowledged. This one comes late, so the slow reader would time out first.
+    dead.send(f"SELECT {SLEEP}(4)")
+    dead.drop_incoming_packets()
+    wait_for("the dead client's lock", lambda: other.value(LOCK.format(7).removeprefix("SELECT")), seconds=60, pause=0.5)
+    assert len(slow.receive()) == 15_000_000
 
 
 def test_sigterm_lets_an_open_transaction_commit(cluster, proxy):

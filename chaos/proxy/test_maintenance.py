@@ -6,12 +6,13 @@ from functools import partial
 from statistics import median
 
 import ledger
-from applications import POOLS, Application, Pgbench, Pool, Request, Sysbench, now_ms
+from applications import Application, Pgbench, Pool, Request, Sysbench, now_ms
 from client import Client
 from commands import step, wait_for_success
 from figures import positive, print_table, write_report
 from machine import POSTGRES
 from proxy import Proxy, get, last_promotion, switch_over, wait_for_promotion, wait_for_replicas
+from stock_pools import POOLS
 from tls_cluster import TlsCluster
 
 ROUNDS = positive("ROUNDS", 10)
@@ -91,9 +92,10 @@ def judge(
     tallies = {client.name: ledger.tally(client.requests(), copies, rounds[0].started_ms) for client in [*clients, control]}
     requests = [request for client in clients for request in client.requests()]
     errors = Counter(request.outcome for request in requests if request.outcome != "committed")
-    pauses = [each.pause(requests, began_ms) for each in rounds]
+    usual_ms = ledger.usual_durations(clients)
+    pauses = [each.pause(requests, began_ms, usual_ms) for each in rounds]
     columns = {name.replace("_", " "): [pause[name] for pause in pauses] for name in pauses[0]}
-    over = sum(pause["request_minus_bound"] > 0 for pause in pauses)
+    over = sum(pause["pause_minus_bound"] > 0 for pause in pauses)
 
     print_table([{"client": name, **tally} for name, tally in tallies.items()])
     print_table([{"per_round": name, "median_ms": round(median(ms)), "max_ms": max(ms)} for name, ms in columns.items()])

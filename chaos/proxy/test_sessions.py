@@ -260,9 +260,15 @@ def test_the_proxy_role_can_do_nothing_else(cluster):
     assert statuses == dict.fromkeys(statuses, 403)
 
 
-def test_replies_of_several_tls_records_arrive(proxy):
-    for rows in range(150, 450, 10):
-        session = Session(proxy.port)
-        numbers = f"WITH RECURSIVE t (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM t WHERE n < {rows})"
-        assert len(session.sql(f"{numbers} SELECT repeat('x', 100) FROM t")) == rows
-        session.close()
+def test_tls_records_fit_the_buffer_of_libpq(proxy):
+    session = Session(proxy.port)
+    session.send("SELECT repeat('x', 50000)")
+    with socket.fromfd(session.fileno(), socket.AF_INET, socket.SOCK_STREAM) as same:
+        same.settimeout(30)
+        received, stream = 0, same.makefile("rb")
+        while received < 50000:
+            size = len(stream.read(int.from_bytes(stream.read(5)[3:])))
+            # Encryption adds a type and a tag.
+            assert 0 < size <= 8192 + 17
+            received += size
+    session.close()
