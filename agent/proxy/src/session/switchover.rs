@@ -5,7 +5,6 @@
 //!                                                 └─ new primary ──► log in, restore, continue
 //! ```
 
-use std::pin::pin;
 use std::time::Duration;
 
 use regent_net::Gauged;
@@ -22,8 +21,6 @@ use crate::tracker::{Gate, Phase, Tracker as _};
 const NEXT_REQUEST: Duration = Duration::from_millis(50);
 /// Long transactions are held this long before the demotion, so that it interrupts no request.
 const MARGIN: Duration = Duration::from_millis(100);
-/// A request that came late in a hold yields for up to this long to the logins of those that have waited longer.
-const YIELD_MAX: Duration = Duration::from_millis(150);
 /// Idle sessions log in at random times in this range, after the busy ones.
 const IDLE_DELAY_MS: std::ops::Range<u64> = 1000..4000;
 
@@ -43,16 +40,9 @@ impl<P: Protocol> Session<'_, P> {
             }
             Err(error) => return Err(error),
         };
-        let (held_at, mut requested_at, mut deadline) = (Instant::now(), None, shared.hold_deadline());
-        self.hold(state.as_ref().err().copied(), deadline, &mut requested_at).await?;
+        let deadline = shared.hold_deadline();
+        self.hold(state.as_ref().err().copied(), deadline).await?;
         if self.attachment.is_none() {
-            if let Some(requested_at) = requested_at {
-                sleep(YIELD_MAX.min(requested_at - held_at)).await;
-            } else {
-                let delay = Duration::from_millis(rand::random_range(IDLE_DELAY_MS));
-                shared.stop.run_until_cancelled(self.has_request_within(delay)).await.ok_or(Cause::Shutdown)??;
-                deadline = shared.hold_deadline();
-            }
             Box::pin(self.move_to_primary(&state?, deadline)).await?;
         }
         self.protocol.set_held(false);
@@ -119,20 +109,13 @@ impl<P: Protocol> Session<'_, P> {
     }
 
     /// Waits for a primary. The session is attached again only if its connection still leads there.
-    async fn hold(&mut self, unmovable: Option<Cause>, deadline: Instant, requested_at: &mut Option<Instant>) -> Result<()> {
+    async fn hold(&mut self, unmovable: Option<Cause>, deadline: Instant) -> Result<()> {
         let shared = self.shared;
         let _counted = Gauged::new(&shared.metrics.held);
         self.attachment = None;
-        let mut client_gone = pin!(async {
-            if let Err(error) = self.relay.client.fill(1).await {
-                return error;
-            }
-            *requested_at = Some(Instant::now());
-            self.relay.client.closed().await
-        });
         tokio::select! {
             biased;
-            error = &mut client_gone => return Err(error),
+            error = self.relay.client.closed() => return Err(error),
             _ = self.relay.server.closed() => {}
             () = shared.superseded(self.token) => {}
             attached = shared.attach(Some(self.token), deadline) => {
@@ -147,13 +130,18 @@ impl<P: Protocol> Session<'_, P> {
             return Err(cause.into());
         }
         tokio::select! {
-            error = client_gone => Err(error),
+            error = self.relay.client.closed() => Err(error),
             attached = shared.attach(Some(self.token), deadline) => attached.map(drop),
         }
     }
 
-    async fn move_to_primary(&mut self, state: &P::State, deadline: Instant) -> Result<()> {
+    async fn move_to_primary(&mut self, state: &P::State, mut deadline: Instant) -> Result<()> {
         let shared = self.shared;
+        if self.relay.client.input.is_empty() {
+            let delay = Duration::from_millis(rand::random_range(IDLE_DELAY_MS));
+            shared.stop.run_until_cancelled(self.has_request_within(delay)).await.ok_or(Cause::Shutdown)??;
+            deadline = shared.hold_deadline();
+        }
         loop {
             let (attachment, server) = tokio::select! {
                 biased;
