@@ -51,8 +51,9 @@ impl Agents {
 
     /// Read for each request, so a rotation needs no restart.
     fn credentials(&self) -> anyhow::Result<(Arc<ClientConfig>, String)> {
-        let config = tls::agent_config(&tls::read_text(&self.ca_file)?).with_context(|| self.ca_file.display().to_string())?;
-        let text = tls::read_text(&self.token_file)?;
+        let config = tls::agent_config(&tls::read_text(&self.ca_file).context("--cacert")?)
+            .with_context(|| self.ca_file.display().to_string())?;
+        let text = tls::read_text(&self.token_file).context("--token-file")?;
         let token = text.lines().map(str::trim).find(|line| !line.is_empty());
         Ok((config, token.with_context(|| format!("{} is empty", self.token_file.display()))?.to_owned()))
     }
@@ -128,7 +129,7 @@ impl Agents {
 /// The client reports a failed TLS handshake as `Other`.
 fn explain(error: io::Error) -> anyhow::Error {
     match error.kind() {
-        io::ErrorKind::Other => anyhow!("{error}. Is --cacert the agents' ca.pem, and not the database CA?"),
+        io::ErrorKind::Other => anyhow!("{error}. Check that --agent names an API port, and that --cacert is the agents' CA"),
         _ => error.into(),
     }
 }

@@ -33,7 +33,7 @@ causes! {
     Setting "setting" "it has a setting that cannot be restored",
     ComputedSetting "setting" "it may have a setting with a computed name: see --custom-setting",
     PreparedStatement "prepared_statement" "one of its statements cannot be prepared again",
-    Login "login" "the proxy cannot repeat its login",
+    Login "login" "the proxy cannot repeat its login, which needs TLS and a supported authentication method",
     Replication "replication" "it is a replication connection",
     PreviousResult "previous_result" "it asked about a statement from before the switchover",
     UnknownState "unknown_state" "the proxy could not read its state",

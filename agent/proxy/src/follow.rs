@@ -91,7 +91,12 @@ impl Follower {
             tracing::info!(ms = drain.began.elapsed().as_millis(), "All sessions are held for a switchover");
             self.report(&agent, Report { id: drain.id, ..Report::default() }).await;
         } else {
-            tracing::warn!("Some sessions are still busy, and the switchover does not wait for them");
+            let (sessions, held) = (self.shared.metrics.sessions.get(), self.shared.metrics.held.get());
+            tracing::warn!(
+                sessions,
+                held,
+                "The drain has expired. The other sessions are in a transaction, or their state is not read yet"
+            );
         }
         sleep_until(drain.expires()).await;
         self.update(|_| ());
