@@ -69,9 +69,17 @@ class Round:
     started_ms: int
     ended_ms: int
     promotion: dict[str, Any]
+    # When the new primary acknowledged the first write of a direct client.
+    acknowledged_ms: int
 
     @property
     def switchover_ms(self) -> int:
+        """A writable primary acknowledges nothing until a synchronous replica has attached."""
+        writable_ms = self.promotion["at_ms"] + self.promotion["phases_ms"]["promote"]
+        return self.until_writable_ms + round(self.acknowledged_ms - float(writable_ms))
+
+    @property
+    def until_writable_ms(self) -> int:
         """The gap in `regentctl history`."""
         return round(math.fsum(ms for phase, ms in self.promotion["phases_ms"].items() if phase != "publish"))
 
@@ -84,6 +92,7 @@ class Round:
         bound_ms = self.switchover_ms + transaction_ms + ALLOWANCE_MS
         pause_ms = max(request.ms - usual_ms[request.row] for request in during)
         return {
+            "until_writable": self.until_writable_ms,
             "switchover": self.switchover_ms,
             "longest_open_transaction": transaction_ms,
             "bound": bound_ms,

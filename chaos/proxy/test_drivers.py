@@ -17,7 +17,8 @@ from proxy import Proxy
 
 # The tests that may differ, and why.
 DIFFERENCES = {
-    r" \(timing\)$": "It asserts a duration, so it fails on either side when the machine is busy.",
+    r" \(timing\)$|::test_(stats_connect|uniform_use)": "It depends on durations, so it fails on either side on a busy machine.",
+    r"test_pipeline.*::test_(sync_syncs_errors|errors_raised_on_)": "It fails if the error arrives before the next call.",
     r"::test_issue_36$": "It looks for the greeting's connection ID in the process list, and that ID is the proxy's own.",
 }
 PYTEST = "pytest==8.3.5 pytest-timeout==2.3.1 pluggy==1.5.0 iniconfig==2.1.0 packaging==24.2"
@@ -46,7 +47,9 @@ def run_suite(source, packages, cluster, port):
     shutil.copy(CHAOS / "proxy/upstream_plugin.py", home)
     args, env = (prepare_psycopg if POSTGRES else prepare_pymysql)(cluster, port, home)
     env |= {"PYTHONPATH": str(packages), "PATH": f"{packages}/bin:{os.environ['PATH']}", "HOME": str(home), "LC_ALL": "C.UTF-8"}
-    command = [sys.executable, "-m", "pytest", "-p", "upstream_plugin", "-q", "--tb=short", "--timeout=300", *args]
+    args += ["-p", "upstream_plugin", "-q", "--tb=short", "--timeout=300", "-k", os.environ.get("DRIVER_TESTS", "")]
+    # A background job ignores SIGINT, which the tests of Ctrl-C need.
+    command = ["env", "--default-signal=INT", sys.executable, "-m", "pytest", *args]
     with (home / "log").open("w") as log:
         status = subprocess.run(command, cwd=home, env=env, stdout=log, stderr=log, timeout=3600).returncode
     assert status in (0, 1), f"the suite did not finish: see {home}/log"

@@ -1,21 +1,24 @@
 """`make maintenance-demo`: stock clients see no error in ROUNDS switchovers and a rolling restart."""
 
+import time
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from statistics import median
 
 import ledger
 from applications import Application, Pgbench, Pool, Request, Sysbench, now_ms
 from client import Client
-from commands import step, wait_for_success
+from commands import Timeout, step, wait_for_success
 from figures import positive, print_table, write_report
 from machine import POSTGRES
 from proxy import Proxy, get, last_promotion, switch_over, wait_for_promotion, wait_for_replicas
+from session import ERRORS, background
 from stock_pools import POOLS
 from tls_cluster import TlsCluster
 
 ROUNDS = positive("ROUNDS", 10)
+POLL_SECONDS = 0.01
 
 
 def test_no_errors_in_switchovers_and_a_rolling_restart() -> None:
@@ -61,12 +64,30 @@ def start_clients(stack: ExitStack, cluster: TlsCluster, port: int) -> list[Appl
 def run_switchovers(cluster: TlsCluster, proxy: Proxy, clients: list[Application]) -> list[ledger.Round]:
     rounds: list[ledger.Round] = []
     for number in range(1, ROUNDS + 1):
+        target = cluster.members[wait_for_replicas(cluster)["primary"] % len(cluster.members)]
+        first_write = background(write_directly, cluster, target.ports["database"])
         started_ms, promotion = rounds[-1].ended_ms if rounds else now_ms(), switch_over(cluster)
         ledger.wait_for_commits(cluster.db, clients)
-        rounds.append(ledger.Round(started_ms, now_ms(), promotion))
+        rounds.append(ledger.Round(started_ms, now_ms(), promotion, first_write.result()))
         sessions = f"{proxy.metric('moved_sessions_total')} sessions moved, {proxy.metric('closed_sessions_total')} closed"
         step(f"switchover {number}/{ROUNDS} to m{promotion['member']} in {rounds[-1].switchover_ms} ms; so far {sessions}")
     return rounds
+
+
+def write_directly(cluster: TlsCluster, port: int) -> int:
+    """Returns the time at which a replica has become primary and acknowledged a write."""
+    deadline_ms = now_ms() + 120_000
+    while now_ms() < deadline_ms:
+        with suppress(*ERRORS), closing(cluster.connect(port)) as connection:
+            cursor = connection.cursor()
+            while now_ms() < deadline_ms:
+                cursor.execute("SELECT pg_is_in_recovery()" if POSTGRES else "SELECT @@read_only")
+                if cursor.fetchone() in ((0,), ("OFF",)):
+                    cursor.execute("INSERT INTO regent_apps (id) VALUES (-1)")
+                    return now_ms()
+                time.sleep(POLL_SECONDS)
+        time.sleep(POLL_SECONDS)
+    raise Timeout(f"a direct write on port {port}")
 
 
 def restart_members(cluster: TlsCluster, clients: list[Application]) -> None:
