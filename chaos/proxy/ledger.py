@@ -72,11 +72,12 @@ class Round:
     # When the new primary acknowledged the first write of a direct client.
     acknowledged_ms: int
 
-    @property
-    def switchover_ms(self) -> int:
-        """A writable primary acknowledges nothing until a synchronous replica has attached."""
-        writable_ms = self.promotion["at_ms"] + self.promotion["phases_ms"]["promote"]
-        return self.until_writable_ms + round(self.acknowledged_ms - float(writable_ms))
+    def switchover_ms(self, requests: list[Request], began_ms: dict[int, int]) -> int:
+        """Until the first commit of any client, because a writable primary still waits for a synchronous replica."""
+        promoted_ms = self.promotion["at_ms"]
+        commits = [request.ended_ms for request in requests if began_ms.get(request.row, 0) > promoted_ms]
+        writable_ms = float(promoted_ms + self.promotion["phases_ms"]["promote"])
+        return self.until_writable_ms + round(min([self.acknowledged_ms, *commits]) - writable_ms)
 
     @property
     def until_writable_ms(self) -> int:
@@ -89,11 +90,12 @@ class Round:
         # A request that ends later was held, perhaps after its commit. It must not raise the bound.
         before = [request for request in during if request.row in began_ms and request.ended_ms < self.promotion["at_ms"]]
         transaction_ms = max((request.ended_ms - began_ms[request.row] for request in before), default=0)
-        bound_ms = self.switchover_ms + transaction_ms + ALLOWANCE_MS
+        switchover_ms = self.switchover_ms(during, began_ms)
+        bound_ms = switchover_ms + transaction_ms + ALLOWANCE_MS
         pause_ms = max(request.ms - usual_ms[request.row] for request in during)
         return {
             "until_writable": self.until_writable_ms,
-            "switchover": self.switchover_ms,
+            "switchover": switchover_ms,
             "longest_open_transaction": transaction_ms,
             "bound": bound_ms,
             "longest_request": max(request.ms for request in during),

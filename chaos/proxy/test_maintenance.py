@@ -70,7 +70,7 @@ def run_switchovers(cluster: TlsCluster, proxy: Proxy, clients: list[Application
         ledger.wait_for_commits(cluster.db, clients)
         rounds.append(ledger.Round(started_ms, now_ms(), promotion, first_write.result()))
         sessions = f"{proxy.metric('moved_sessions_total')} sessions moved, {proxy.metric('closed_sessions_total')} closed"
-        step(f"switchover {number}/{ROUNDS} to m{promotion['member']} in {rounds[-1].switchover_ms} ms; so far {sessions}")
+        step(f"switchover {number}/{ROUNDS} to m{promotion['member']} in {rounds[-1].until_writable_ms} ms; so far {sessions}")
     return rounds
 
 
