@@ -17,7 +17,8 @@ Exit codes:
 
 const HELP: &str = "
 
-Addresses come from the first of: --address, REGENTCTL_ADDRESS, --config, ~/.config/regent/ctl.yaml, 127.0.0.1:8008.
+Addresses come from the first of: --address, REGENTCTL_ADDRESS, --config, ~/.config/regent/ctl.yaml,
+/etc/regent/ctl.yaml, 127.0.0.1:8008.
 The file accepts these keys: addresses (a list), token_file, ca, cert, key, server_name.
 
 On Kubernetes, link this binary into your PATH as `kubectl-regent`, then run `kubectl regent list -n NAMESPACE DATABASE`.";
@@ -228,6 +229,12 @@ pub(crate) enum Command {
     Completion {
         /// Generate the script for this shell.
         shell: Shell,
+    },
+    /// Write the man pages. `make dist` runs this command.
+    #[command(hide = true)]
+    Manpages {
+        /// Write to this existing directory.
+        directory: PathBuf,
     },
 }
 

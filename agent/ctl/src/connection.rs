@@ -1,5 +1,6 @@
 //! Connection options: from flags and the environment first, then a file, then the default of the local agent.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,8 @@ use crate::tunnels::{API_PORT, Tunnels};
 
 /// The agent on this machine.
 const LOCAL: &str = "127.0.0.1:8008";
+/// Written by `regent init`, for users without a file of their own.
+const SYSTEM_FILE: &str = "/etc/regent/ctl.yaml";
 
 /// Whom to ask and how.
 #[derive(Clone)]
@@ -68,6 +71,7 @@ impl Connection {
     pub(crate) fn resolve(args: &Args) -> Result<Self, Failure> {
         let default = std::env::var_os("HOME").map(|home| Path::new(&home).join(".config/regent/ctl.yaml"));
         let path = args.config.clone().or_else(|| default.filter(|path| path.exists()));
+        let path = if path.is_some() { path } else { system_file(args)? };
         let file = path.as_deref().map(File::read).transpose()?.unwrap_or_default();
         let from_file = path.as_ref().map_or(String::new(), |path| format!(" (file {})", path.display()));
         let (texts, origin) = match (args.address.is_empty(), file.addresses.is_empty()) {
@@ -120,6 +124,27 @@ impl Connection {
         let tls = self.tls.clone().or_else(|| self.members_tls.clone());
         let addresses = members.iter().filter_map(|text| Address::parse(text, tls.is_some()).ok()).collect();
         Self { addresses, tls, ..self.clone() }
+    }
+}
+
+/// The machine's file, if it exists. A user who may not read it or its credentials can still name an address.
+fn system_file(args: &Args) -> Result<Option<PathBuf>, Failure> {
+    let path = PathBuf::from(SYSTEM_FILE);
+    if !path.exists() {
+        return Ok(None);
+    }
+    let is_denied = |path: &PathBuf| std::fs::File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    let file = if is_denied(&path) { File::default() } else { File::read(&path)? };
+    let named = [(file.token_file, &args.token_file), (file.ca, &args.ca), (file.cert, &args.cert), (file.key, &args.key)];
+    let needed = named.into_iter().filter_map(|(named, flag)| named.filter(|_| flag.is_none()));
+    match needed.chain([path.clone()]).find(is_denied) {
+        None => Ok(Some(path)),
+        Some(_) if !args.address.is_empty() => Ok(None),
+        Some(denied) => Err(Failure::Denied(format!(
+            "you may not read {}, which regentctl uses by default on this machine: run it with sudo, or pass --address {LOCAL} \
+             to read the status without credentials",
+            denied.display()
+        ))),
     }
 }
 
