@@ -4,16 +4,17 @@ use jiff::Timestamp;
 
 use crate::catalogue::{Base, Catalogue};
 use crate::layout::{BaseId, Piece};
+use crate::paged::chain::Chains;
 use crate::retention::Expired;
 
 /// What one backup history has from before `cutoff`, without the log that younger backups need. `names` are those of all base
 /// backups, finished or not. `is_archiving` says that the log will be continued, however old its end is.
 #[must_use]
 pub fn due(catalogue: &Catalogue, names: &[BaseId], cutoff: Timestamp, is_archiving: bool) -> Expired {
-    let is_old = |id: &&BaseId| {
-        let finished = catalogue.bases().iter().find(|base| base.id == **id);
-        id.time().is_some_and(|begun| finished.map_or(begun, |base| base.manifest.at) < cutoff)
-    };
+    // An incremental backup is as old as the oldest backup that it needs.
+    let chains = Chains::new(catalogue.bases());
+    let is_old =
+        |id: &&BaseId| id.time().is_some_and(|begun| chains.of(id).map(|base| base.manifest.at).min().unwrap_or(begun) < cutoff);
     let bases: Vec<BaseId> = names.iter().filter(is_old).cloned().collect();
     let remaining: Vec<&Base> = catalogue.bases().iter().filter(|base| !bases.contains(&base.id)).collect();
     let line = catalogue.line();

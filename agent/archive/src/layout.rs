@@ -71,6 +71,12 @@ pub struct Manifest {
     /// PostgreSQL: OIDs of databases whose `DROP DATABASE` had begun. Their files may be incomplete in this backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub invalid_databases: Vec<u32>,
+    /// For an incremental backup: the backup that has its unchanged pages. Filled in by the store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<BaseId>,
+    /// The files were read from a running server. A restore must recover them before it replays the archive.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub streamed: bool,
 }
 
 /// A base was promoted, written to and read after it was stored.
@@ -155,6 +161,8 @@ pub(crate) mod name {
 
     pub(crate) const FOUNDING: &str = "founding.json";
     pub(crate) const BASES: &str = "base";
+    /// Apart from the others, because an earlier release would take these backups for its own format.
+    pub(crate) const PAGED_BASES: &str = "base2";
     pub(crate) const EPOCHS: &str = "epochs";
     pub(crate) const LOG: &str = "log";
     pub(crate) const INDEX: &str = "index";
@@ -164,16 +172,20 @@ pub(crate) mod name {
         format!("{DRILLS}/{number:020}.json")
     }
 
+    pub(crate) fn base(base: &BaseId) -> String {
+        format!("{}/{base}", if base.is_paged() { PAGED_BASES } else { BASES })
+    }
+
     pub(crate) fn manifest(base: &BaseId) -> String {
-        format!("{BASES}/{base}/manifest.json")
+        format!("{}/manifest.json", self::base(base))
     }
 
     pub(crate) fn verified(base: &BaseId) -> String {
-        format!("{BASES}/{base}/verified.json")
+        format!("{}/verified.json", self::base(base))
     }
 
     pub(crate) fn part(base: &BaseId, number: u64) -> String {
-        format!("{BASES}/{base}/part/{number:08}")
+        format!("{}/part/{number:08}", self::base(base))
     }
 
     pub(crate) fn epoch(reign: Reign) -> String {
@@ -255,6 +267,8 @@ impl Manifest {
             checked: Vec::new(),
             settings: None,
             invalid_databases: Vec::new(),
+            parent: None,
+            streamed: false,
         }
     }
 }
@@ -262,17 +276,33 @@ impl Manifest {
 // === impl BaseId ===
 
 impl BaseId {
+    const FULL: &str = "-full";
+    const INCREMENTAL: &str = "-incr";
+
     /// A new name; `random` tells two of one second apart.
     #[must_use]
     pub fn new(at: Timestamp, random: u32) -> Self {
         Self(format!("{}-{random:08x}", at.strftime("%Y%m%dT%H%M%SZ")))
     }
 
+    /// The name of a backup in [format 2](crate::paged).
+    pub(crate) fn paged(self, is_incremental: bool) -> Self {
+        Self(self.0 + if is_incremental { Self::INCREMENTAL } else { Self::FULL })
+    }
+
+    pub(crate) fn is_paged(&self) -> bool {
+        self.stem() != self.0
+    }
+
+    fn stem(&self) -> &str {
+        [Self::FULL, Self::INCREMENTAL].iter().find_map(|suffix| self.0.strip_suffix(suffix)).unwrap_or(&self.0)
+    }
+
     /// When its upload began. `None` for a name that Regent did not give.
     pub(crate) fn time(&self) -> Option<Timestamp> {
-        let (time, random) = self.0.split_once('-')?;
+        let (time, random) = self.stem().split_once('-')?;
         let time = time.parse().ok()?;
-        (Self::new(time, u32::from_str_radix(random, 16).ok()?) == *self).then_some(time)
+        (Self::new(time, u32::from_str_radix(random, 16).ok()?).0 == self.stem()).then_some(time)
     }
 }
 

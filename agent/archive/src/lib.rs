@@ -6,6 +6,7 @@
 //!                               /log/<epoch>/<number>       new bytes of the server's own log files, one header each
 //!                               /index/<epoch>/<from>-<to>  the headers of many pieces, so that nobody reads them one by one
 //!                               /base/<time>-<random>/manifest.json, part/<number>, verified.json
+//!                               /base2/<time>-<random>-full|incr/…   the same names, in the format of [`paged`]
 //!                               /drills/<time>.json         the outcome of a restore drill
 //!  <url>/<cluster>/journal/<last>-<first>-<member>          entries of a member's journal, as JSON lines
 //!  <url>/<cluster>/disposals/<number>.json                  what the disposal deadline has deleted
@@ -20,10 +21,13 @@ pub mod disposal;
 mod disposal_log;
 mod error;
 mod files;
+pub mod hot_standby;
 mod journal;
 pub mod layout;
+mod limits;
 mod lineage;
 pub mod lives;
+pub mod paged;
 mod parts;
 pub mod passing;
 mod place;
@@ -45,6 +49,7 @@ pub use disposal_log::DisposalLog;
 pub use error::Error;
 pub use journal::JournalArchive;
 pub use layout::{BaseId, Began, Extent, Founding, Manifest, Piece, Reign, Verified, founding_id};
+pub use limits::Limits;
 pub use lineage::has;
 pub use lives::{Answer, Whose};
 pub use place::{Disposable, Life, Log, Place, Progress, Told};

@@ -28,6 +28,26 @@ pub(crate) enum Item {
     File { path: PathBuf, mode: u32, size: u64, offset: u64, bytes: u64 },
 }
 
+impl Item {
+    pub(crate) fn empty_file(path: &Path, mode: u32) -> Self {
+        Self::File { path: path.to_owned(), mode, size: 0, offset: 0, bytes: 0 }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        let (Self::Folder { path, .. } | Self::Link { path, .. } | Self::File { path, .. }) = self;
+        path
+    }
+
+    /// Nothing in a repository may write outside the target directory.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        match self {
+            Self::Link { path, to } if leads_out(to) => Err(format!("{} links to {}", path.display(), to.display())),
+            _ if self.path().components().all(|part| matches!(part, Component::Normal(_))) => Ok(()),
+            _ => Err(format!("it names {}", self.path().display())),
+        }
+    }
+}
+
 /// What is in a directory, in parts.
 pub(crate) fn plan(root: &Path) -> Result<Vec<Vec<Item>>, Error> {
     let mut parts = vec![Vec::new()];
@@ -116,20 +136,16 @@ pub(crate) fn write(root: &Path, name: &str, part: &[u8]) -> Result<u64, Error> 
     let mut length = [0; 4];
     rest.read_exact(&mut length).map_err(|error| Error::damaged(name, error))?;
     let list = usize::try_from(u32::from_le_bytes(length)).ok().filter(|length| *length <= rest.len());
-    let (list, mut rest) = rest.split_at(list.ok_or_else(|| Error::damaged(name, "it is truncated"))?);
+    let (list, rest) = rest.split_at(list.ok_or_else(|| Error::damaged(name, "it is truncated"))?);
     let items: Vec<Item> = serde_json::from_slice(list).map_err(|error| Error::damaged(name, error))?;
-    for item in &items {
-        let (Item::Folder { path, .. } | Item::Link { path, .. } | Item::File { path, .. }) = item;
-        // Nothing in a store may write anywhere else.
-        if !path.components().all(|part| matches!(part, Component::Normal(_))) {
-            return Err(Error::damaged(name, format!("it names {}", path.display())));
-        }
-        if let Item::Link { to, .. } = item
-            && leads_out(to)
-        {
-            return Err(Error::damaged(name, format!("{} links to {}", path.display(), to.display())));
-        }
-        let full = root.join(path);
+    create(root, name, &items, rest).map(|()| size(&items))
+}
+
+/// Creates the items of the object `name`. `rest` has the bytes of their files.
+pub(crate) fn create(root: &Path, name: &str, items: &[Item], mut rest: &[u8]) -> Result<(), Error> {
+    for item in items {
+        item.check().map_err(|why| Error::damaged(name, why))?;
+        let full = root.join(item.path());
         if let Some(folder) = full.parent() {
             std::fs::create_dir_all(folder).map_err(Error::local("make", folder))?;
         }
@@ -148,10 +164,10 @@ pub(crate) fn write(root: &Path, name: &str, part: &[u8]) -> Result<u64, Error> 
             }
         }
     }
-    Ok(size(&items))
+    Ok(())
 }
 
-fn put(path: &Path, mode: u32, size: u64, mut offset: u64, bytes: &[u8]) -> io::Result<()> {
+fn put(path: &Path, mode: u32, size: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
     let mut options = OpenOptions::new();
     let file = options
         .write(true)
@@ -162,6 +178,11 @@ fn put(path: &Path, mode: u32, size: u64, mut offset: u64, bytes: &[u8]) -> io::
     let file = file.open(path)?;
     file.set_permissions(PermissionsExt::from_mode(mode))?;
     file.set_len(size)?;
+    write_sparse(&file, offset, bytes)
+}
+
+/// Writes into a range that was never written, and leaves long runs of zeros as holes.
+pub(crate) fn write_sparse(file: &File, mut offset: u64, bytes: &[u8]) -> io::Result<()> {
     for some in bytes.chunks(HOLE) {
         if *some != ZEROS[..some.len()] {
             file.write_all_at(some, offset)?;
@@ -170,7 +191,7 @@ fn put(path: &Path, mode: u32, size: u64, mut offset: u64, bytes: &[u8]) -> io::
     }
     if let Some(length) = NonZeroU64::new(bytes.len() as u64).filter(|_| bytes.len() > HOLE) {
         // The disk begins with these while the next ones are unpacked, not at the sync in the end. It is advice only.
-        let _unheard = rustix::fs::fadvise(&file, offset - length.get(), Some(length), rustix::fs::Advice::DontNeed);
+        let _unheard = rustix::fs::fadvise(file, offset - length.get(), Some(length), rustix::fs::Advice::DontNeed);
     }
     Ok(())
 }

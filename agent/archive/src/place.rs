@@ -8,7 +8,7 @@ mod key;
 mod life;
 mod log;
 mod pieces;
-mod writers;
+pub(crate) mod writers;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,6 +20,7 @@ use tokio::task::spawn_blocking;
 use crate::catalogue::{Base, Catalogue};
 use crate::error::Error;
 use crate::layout::{BaseId, Began, Founding, Reign, name};
+use crate::paged::chain::restorable;
 use crate::store::Store;
 
 pub use dispose::Disposable;
@@ -104,18 +105,16 @@ impl Place {
         self.catalogue_of(self.bases().await?).await
     }
 
-    /// All bases that were finished.
-    async fn bases(&self) -> Result<Vec<Base>, Error> {
-        let ids = self.store.folders(name::BASES).await?;
-        let base = |id: String| async move {
-            // Names that are not ours are nobody's base.
-            let Ok(id) = id.parse::<BaseId>() else { return Ok::<_, Error>(None) };
+    /// All finished backups whose ancestors exist.
+    pub(crate) async fn bases(&self) -> Result<Vec<Base>, Error> {
+        let ids = self.base_names().await?;
+        let base = |id: BaseId| async move {
             let Some(manifest) = self.store.find_json(&name::manifest(&id)).await? else { return Ok(None) };
             let verified = self.store.find_json(&name::verified(&id)).await?;
-            Ok(Some(Base { id, manifest, verified }))
+            Ok::<_, Error>(Some(Base { id, manifest, verified }))
         };
         let bases: Vec<Option<Base>> = stream::iter(ids).map(base).buffer_unordered(MANY).try_collect().await?;
-        Ok(bases.into_iter().flatten().collect())
+        Ok(restorable(&bases.into_iter().flatten().collect::<Vec<_>>()))
     }
 
     /// What the log makes of these bases.

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalogue::{Base, Catalogue};
 use crate::layout::{BaseId, Reign};
+use crate::paged::chain::Chains;
 
 /// What died this long ago is not finished by anybody.
 const UNFINISHED: SignedDuration = SignedDuration::from_hours(48);
@@ -103,8 +104,14 @@ impl Spans {
             kept.extend(newest(&good));
             kept.extend(newest(&|base| base.verified.is_some() && good(base)));
         }
-        kept.extend(self.weeks.iter().filter_map(|own| newest(&|base| week(base) == *own)));
-        kept.extend(self.months.iter().filter_map(|own| newest(&|base| month(base) == *own)));
+        // A full backup keeps no others with it.
+        let full_first = |is_in: &dyn Fn(&&Base) -> bool| {
+            newest(&|base| is_in(base) && base.manifest.parent.is_none()).or_else(|| newest(is_in))
+        };
+        kept.extend(self.weeks.iter().filter_map(|own| full_first(&|base| week(base) == *own)));
+        kept.extend(self.months.iter().filter_map(|own| full_first(&|base| month(base) == *own)));
+        let chains = Chains::new(bases);
+        let kept: BTreeSet<&BaseId> = kept.into_iter().flat_map(|id| chains.of(id)).map(|base| &base.id).collect();
         let finished: BTreeSet<&BaseId> = bases.iter().map(|base| &base.id).collect();
         let old = BaseId::new(self.now.checked_sub(UNFINISHED).unwrap_or(Timestamp::MIN), 0);
         let died = names.iter().filter(|name| !finished.contains(name) && **name < old).cloned();

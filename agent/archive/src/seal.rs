@@ -1,5 +1,6 @@
 //! Encodes repository objects: compressed, then encrypted if there is a key.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
@@ -17,6 +18,7 @@ const SEALED: &[u8] = b"age-encryption.org/";
 
 /// A key file of `age`: lines that `age-keygen` writes, or only its public part, with which backups can be made and not read.
 pub struct Key {
+    pub(crate) public_keys: BTreeSet<String>,
     recipients: Vec<Box<dyn age::Recipient + Send + Sync>>,
     identities: Vec<Box<dyn age::Identity + Send + Sync>>,
 }
@@ -31,7 +33,7 @@ impl Key {
     /// It cannot be read, others may read it, or it holds no key.
     pub fn read(path: &Path) -> Result<Self, Error> {
         let text = crate::store::read_secret(path)?;
-        let mut key = Self { recipients: Vec::new(), identities: Vec::new() };
+        let mut key = Self { public_keys: BTreeSet::new(), recipients: Vec::new(), identities: Vec::new() };
         let wrong = |why: &str| {
             Error::Invalid(
                 Reason::BackupKeyInvalid.tag(format!("{}: {why}: create a key with `age-keygen -o FILE`", path.display())),
@@ -56,17 +58,22 @@ impl Key {
     #[allow(deprecated)]
     fn take(&mut self, line: &str) -> Option<()> {
         if let Ok(own) = line.parse::<age::pq::Identity>() {
-            self.recipients.push(Box::new(own.to_public()));
+            self.add_recipient(own.to_public());
             self.identities.push(Box::new(own));
         } else if let Ok(own) = line.parse::<age::x25519::Identity>() {
-            self.recipients.push(Box::new(own.to_public()));
+            self.add_recipient(own.to_public());
             self.identities.push(Box::new(own));
         } else if let Ok(public) = line.parse::<age::pq::Recipient>() {
-            self.recipients.push(Box::new(public));
+            self.add_recipient(public);
         } else {
-            self.recipients.push(Box::new(line.parse::<age::x25519::Recipient>().ok()?));
+            self.add_recipient(line.parse::<age::x25519::Recipient>().ok()?);
         }
         Some(())
+    }
+
+    fn add_recipient(&mut self, recipient: impl age::Recipient + ToString + Send + Sync + 'static) {
+        self.public_keys.insert(recipient.to_string());
+        self.recipients.push(Box::new(recipient));
     }
 
     /// Whether backups can be read with it, and not only made.
@@ -84,10 +91,12 @@ impl std::fmt::Debug for Key {
 
 /// Blocks for as long as compressing takes.
 pub(crate) fn seal(bytes: &[u8], key: Option<&Key>) -> io::Result<Vec<u8>> {
-    let mut small = zstd::Encoder::new(Vec::with_capacity(bytes.len() / 2), LEVEL)?;
-    small.include_checksum(true)?;
-    small.write_all(bytes)?;
-    let small = small.finish()?;
+    if bytes.len() as u64 > MOST {
+        return Err(io::Error::other(format!("{} MiB are too much for one object", bytes.len() >> 20)));
+    }
+    let mut compressor = zstd::bulk::Compressor::new(LEVEL)?;
+    compressor.include_checksum(true)?;
+    let small = compressor.compress(bytes)?;
     let Some(key) = key else { return Ok(small) };
     let recipients = key.recipients.iter().map(|recipient| recipient.as_ref() as &dyn age::Recipient);
     let encryptor = age::Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
@@ -98,15 +107,22 @@ pub(crate) fn seal(bytes: &[u8], key: Option<&Key>) -> io::Result<Vec<u8>> {
 
 /// The opposite of [`seal`]; the error is for people.
 pub(crate) fn open(sealed: &[u8], key: Option<&Key>) -> Result<Vec<u8>, String> {
-    let unpack = |small: &mut dyn Read| {
-        let mut bytes = Vec::new();
-        zstd::Decoder::new(small).and_then(|small| small.take(MOST).read_to_end(&mut bytes)).map(|_| bytes)
+    let opened = if sealed.starts_with(SEALED) {
+        let mut small = Vec::with_capacity(sealed.len());
+        unseal(sealed, key)?.read_to_end(&mut small).and_then(|_| decompress(&small))
+    } else {
+        decompress(sealed)
     };
-    if !sealed.starts_with(SEALED) {
-        return unpack(&mut &*sealed).map_err(|error| format!("it is damaged ({error})"));
+    opened.map_err(|error| format!("it is damaged ({error})"))
+}
+
+fn decompress(small: &[u8]) -> io::Result<Vec<u8>> {
+    // A known size saves two copies. Objects of earlier releases do not state theirs.
+    if let Ok(Some(size @ ..=MOST)) = zstd::zstd_safe::get_frame_content_size(small) {
+        return zstd::bulk::decompress(small, usize::try_from(size).map_err(io::Error::other)?);
     }
-    let mut small = unseal(sealed, key)?;
-    unpack(&mut small).map_err(|error| format!("it is damaged ({error})"))
+    let mut bytes = Vec::new();
+    zstd::Decoder::new(small)?.take(MOST).read_to_end(&mut bytes).map(|_| bytes)
 }
 
 /// Whether `key` opens what begins with these bytes: the first few KiB say it. The error is for people.

@@ -13,13 +13,14 @@ mod progress;
 #[cfg(test)]
 mod wire_tests;
 
+use std::collections::BTreeSet;
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::{StreamExt as _, TryStreamExt as _, future, stream};
 use jiff::Timestamp;
 use object_store::path::{Path, PathPart};
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _, PutMode, PutOptions, PutPayload, PutResult};
@@ -30,6 +31,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::Error;
 use crate::layout::BaseId;
+use crate::limits::Limits;
 use crate::seal::Key;
 use counted::{Counted, Kind};
 
@@ -46,6 +48,8 @@ const PAUSES: [Duration; 3] = [Duration::from_millis(200), Duration::from_secs(1
 /// The same for work of hours, each time, and for how long.
 const LATER: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_secs(900);
+/// The most keys in one `DeleteObjects` request of S3.
+const DELETE_BATCH: usize = 1000;
 
 /// Where backups go. Part of the settings file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -76,6 +80,7 @@ pub struct Store {
     patience: Duration,
     /// Of all that were made of one.
     counted: Arc<Counted>,
+    limits: Limits,
 }
 
 // === impl Store ===
@@ -112,7 +117,23 @@ impl Store {
             key,
             patience: Duration::ZERO,
             counted: Arc::default(),
+            limits: Limits::default(),
         }
+    }
+
+    /// The same repository, with these limits for transfers of base backups.
+    #[must_use]
+    pub fn with_limits(self, limits: Limits) -> Self {
+        Self { limits, ..self }
+    }
+
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    /// The public keys that new objects are encrypted to.
+    pub(crate) fn recipients(&self) -> BTreeSet<String> {
+        self.key().map(|key| key.public_keys.clone()).unwrap_or_default()
     }
 
     /// What was asked of it by now.
@@ -284,6 +305,21 @@ impl Store {
             }
         };
         self.attempts(Kind::Delete, name, delete).await
+    }
+
+    /// Deletes objects in bulk requests. Missing objects are no error.
+    pub(crate) async fn delete_all(&self, names: Vec<String>) -> Result<(), Error> {
+        for batch in names.chunks(DELETE_BATCH) {
+            let delete = || {
+                let paths: Vec<_> = batch.iter().map(|name| Ok(self.path(name))).collect();
+                let results = self.inner.delete_stream(stream::iter(paths).boxed());
+                results
+                    .filter(|result| future::ready(!matches!(result, Err(object_store::Error::NotFound { .. }))))
+                    .try_collect::<Vec<_>>()
+            };
+            self.attempts(Kind::Delete, &batch[0], delete).await?;
+        }
+        Ok(())
     }
 
     /// Names of people (the cluster's) may hold any character.

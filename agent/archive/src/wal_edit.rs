@@ -122,11 +122,11 @@ impl Segments {
     }
 }
 
-fn kind(head: &[u8]) -> (u8, u8) {
+pub(crate) fn kind(head: &[u8]) -> (u8, u8) {
     (head[MANAGER], head[INFO] & 0xf0)
 }
 
-fn word(bytes: &[u8], at: usize) -> u32 {
+pub(crate) fn word(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 

@@ -5,19 +5,16 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, future, stream};
 use jiff::Timestamp;
 
 use super::writers::Writers;
-use super::{DOWN, MANY, Place, Progress, Told, blocking, prepare};
+use super::{Place, Progress, Told, blocking, prepare};
 use crate::catalogue::Base;
 use crate::error::Error;
 use crate::layout::{BaseId, Manifest, Verified, name};
-use crate::store::Store;
+use crate::paged::chain::LONGEST;
 use crate::{parts, seal};
-
-/// Parts that go up at once. Each takes up to 32 MiB of memory.
-const UP: usize = 3;
 
 // === impl BaseId ===
 
@@ -54,35 +51,18 @@ impl Place {
         let parts = blocking(move || parts::plan(&root)).await?;
         let total: u64 = parts.iter().map(|part| parts::size(part)).sum();
         (manifest.bytes, manifest.parts) = (total, parts.len() as u64);
-        manifest.encrypted = self.store.key().is_some();
-        let (done, stored) = (AtomicU64::new(0), AtomicU64::new(0));
-        let upload = |(number, items): (usize, Vec<parts::Item>)| {
-            let (root, store, name) = (from.to_owned(), self.store.patient(), name::part(id, number as u64));
-            let (done, stored) = (&done, &stored);
-            async move {
-                let size = parts::size(&items);
-                let key = store.clone();
-                let sealed = blocking(move || {
-                    let part = parts::read(&root, &items)?;
-                    seal::seal(&part, key.key()).map_err(Error::local("compress a part of", &root))
-                });
-                let sealed = sealed.await?;
-                stored.fetch_add(sealed.len() as u64, Ordering::Relaxed);
-                store.put(&name, sealed).await?;
-                progress(Progress { done: done.fetch_add(size, Ordering::Relaxed) + size, total });
-                Ok::<_, Error>(())
-            }
+        let done = &AtomicU64::new(0);
+        let upload = |(number, items): (u64, Vec<parts::Item>)| async move {
+            let (root, size) = (from.to_owned(), parts::size(&items));
+            self.store.limits().throttle(size).await;
+            let stored = self.write_part(id, number, move || parts::read(&root, &items)).await?;
+            progress(Progress { done: done.fetch_add(size, Ordering::Relaxed) + size, total });
+            Ok::<_, Error>(stored)
         };
-        let uploads = stream::iter(parts.into_iter().enumerate()).map(upload).buffer_unordered(UP);
-        let uploaded = uploads.try_collect::<Vec<()>>().await;
-        manifest.stored = stored.load(Ordering::Relaxed);
         let written = async {
-            uploaded?;
-            // An upload that takes days looks like one that has died.
-            if lacks(&self.store.patient(), id, manifest.parts).await? > 0 {
-                return Err(Error::damaged(&id.to_string(), "parts of it were deleted during the upload"));
-            }
-            self.store.patient().put_json(&name::manifest(id), &manifest).await
+            let uploads = stream::iter((0..).zip(parts)).map(upload).buffer_unordered(self.store.limits().uploads());
+            manifest.stored = uploads.try_collect::<Vec<u64>>().await?.iter().sum();
+            self.commit_base(id, manifest).await
         };
         if let Err(error) = written.await {
             // What stays all the same is found by its age.
@@ -90,6 +70,75 @@ impl Place {
             return Err(error);
         }
         Ok(())
+    }
+
+    /// Compresses, encrypts and stores what the blocking `read` returns. Returns the stored size.
+    pub(crate) async fn write_part(
+        &self,
+        base: &BaseId,
+        number: u64,
+        read: impl FnOnce() -> Result<Vec<u8>, Error> + Send + 'static,
+    ) -> Result<u64, Error> {
+        let store = self.store.clone();
+        let seal = move || seal::seal(&read()?, store.key()).map_err(Error::local("compress", Path::new("a part of the backup")));
+        let sealed = self.store.limits().run(seal).await?;
+        let size = sealed.len() as u64;
+        self.store.patient().put(&name::part(base, number), sealed).await.map(|()| size)
+    }
+
+    /// Downloads a part, and gives its name and contents to the blocking `consume`.
+    pub(crate) async fn read_part<T: Send + 'static>(
+        &self,
+        base: &BaseId,
+        number: u64,
+        consume: impl FnOnce(&str, &[u8]) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (store, name) = (self.store.patient(), name::part(base, number));
+        let sealed = store.get(&name).await?;
+        let open = move || {
+            let part = seal::open(&sealed, store.key()).map_err(|why| Error::damaged(&name, why))?;
+            Ok((consume(&name, &part)?, part.len() as u64))
+        };
+        let (result, size) = self.store.limits().run(open).await?;
+        self.store.limits().throttle(size).await;
+        Ok(result)
+    }
+
+    pub(crate) async fn commit_base(&self, base: &BaseId, mut manifest: Manifest) -> Result<(), Error> {
+        let place = Self { store: self.store.patient() };
+        manifest.encrypted = self.store.key().is_some();
+        // To retention, an upload that takes days looks like one that has died.
+        place.check_complete(base, &manifest).await?;
+        place.store.put_json(&name::manifest(base), &manifest).await
+    }
+
+    pub(crate) async fn check_complete(&self, base: &BaseId, manifest: &Manifest) -> Result<(), Error> {
+        match self.count_missing(base, manifest).await? {
+            0 => Ok(()),
+            _ => Err(Error::damaged(&base.to_string(), "parts of it were deleted")),
+        }
+    }
+
+    async fn count_missing(&self, base: &BaseId, manifest: &Manifest) -> Result<u64, Error> {
+        let mut missing = 0;
+        for (base, manifest) in self.chain(base, manifest).await? {
+            let objects: BTreeSet<String> = self.objects_of(&base).await?.into_iter().collect();
+            missing += (0..manifest.parts).filter(|number| !objects.contains(&name::part(&base, *number))).count() as u64;
+        }
+        Ok(missing)
+    }
+
+    /// The backups that a restore of `base` reads, from the full backup to `base` itself.
+    pub(crate) async fn chain(&self, base: &BaseId, manifest: &Manifest) -> Result<Vec<(BaseId, Manifest)>, Error> {
+        let mut chain = vec![(base.clone(), manifest.clone())];
+        while let Some(parent) = chain[0].1.parent.clone() {
+            if chain.len() == LONGEST {
+                return Err(Error::damaged(&base.to_string(), "its parents lead to no full backup"));
+            }
+            let manifest = self.manifest(&parent).await?;
+            chain.insert(0, (parent, manifest));
+        }
+        Ok(chain)
     }
 
     /// Brings a base into an empty directory, or one that does not exist yet.
@@ -101,24 +150,10 @@ impl Place {
         let manifest = self.manifest(base).await?;
         let (target, total) = (into.to_owned(), manifest.bytes);
         blocking(move || prepare(&target, total)).await?;
-        let (done, writers) = (AtomicU64::new(0), Writers::default());
-        let fetch = |number: u64| {
-            let (into, store, name, done) = (into.to_owned(), self.store.patient(), name::part(base, number), &done);
-            let gate = writers.gate();
-            async move {
-                let sealed = store.get(&name).await?;
-                let written = blocking(move || {
-                    let part = seal::open(&sealed, store.key()).map_err(|why| Error::damaged(&name, why))?;
-                    gate.pass(|| parts::write(&into, &name, &part))
-                });
-                let size = written.await?;
-                progress(Progress { done: done.fetch_add(size, Ordering::Relaxed) + size, total });
-                Ok::<_, Error>(())
-            }
-        };
-        stream::iter(0..manifest.parts).map(fetch).buffer_unordered(DOWN).try_collect::<Vec<()>>().await?;
-        if done.load(Ordering::Relaxed) != total {
-            return Err(Error::damaged(&base.to_string(), "the size of its parts differs from the manifest"));
+        if base.is_paged() {
+            Box::pin(self.fetch_paged(base, &manifest, into, progress)).await?;
+        } else {
+            self.fetch_parts(base, &manifest, into, progress).await?;
         }
         let target = into.to_owned();
         blocking(move || {
@@ -129,13 +164,30 @@ impl Place {
         Ok(manifest)
     }
 
-    /// How many parts of a base are not in the store.
+    async fn fetch_parts(&self, base: &BaseId, manifest: &Manifest, into: &Path, progress: Told<'_>) -> Result<(), Error> {
+        let (writers, mut done) = (Writers::default(), 0);
+        let fetch = |number| {
+            let (gate, into) = (writers.gate(), into.to_owned());
+            self.read_part(base, number, move |name, part| gate.pass(|| parts::write(&into, name, part)))
+        };
+        let mut parts = stream::iter(0..manifest.parts).map(fetch).buffer_unordered(self.store.limits().downloads());
+        while let Some(size) = parts.try_next().await? {
+            done += size;
+            progress(Progress { done, total: manifest.bytes });
+        }
+        if done != manifest.bytes {
+            return Err(Error::damaged(&base.to_string(), "the size of its parts differs from the manifest"));
+        }
+        Ok(())
+    }
+
+    /// How many parts of a backup and its ancestors are not in the repository.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
     pub async fn missing_parts(&self, base: &Base) -> Result<u64, Error> {
-        lacks(&self.store, &base.id, base.manifest.parts).await
+        self.count_missing(&base.id, &base.manifest).await
     }
 
     /// The names of all bases, and of those that were never finished.
@@ -144,7 +196,9 @@ impl Place {
     ///
     /// The store cannot be read.
     pub async fn base_names(&self) -> Result<Vec<BaseId>, Error> {
-        Ok(self.store.folders(name::BASES).await?.iter().filter_map(|name| name.parse().ok()).collect())
+        let folders = future::try_join(self.store.folders(name::BASES), self.store.folders(name::PAGED_BASES)).await?;
+        let names: BTreeSet<BaseId> = folders.0.iter().chain(&folders.1).filter_map(|name| name.parse().ok()).collect();
+        Ok(names.into_iter().collect())
     }
 
     /// What a base is.
@@ -172,21 +226,13 @@ impl Place {
     /// The store refuses, or is away; may be repeated.
     pub async fn delete_base(&self, base: &BaseId) -> Result<(), Error> {
         self.store.delete(&name::manifest(base)).await?;
-        let folder = format!("{}/{base}", name::BASES);
-        let names = self.store.list(&folder, None).await?;
-        let delete = |(name, _): (String, u64)| {
-            let name = format!("{folder}/{name}");
-            async move { self.store.delete(&name).await }
-        };
-        stream::iter(names).map(delete).buffer_unordered(MANY).try_collect::<Vec<()>>().await.map(|_| ())
+        self.store.delete_all(self.objects_of(base).await?).await
     }
-}
 
-async fn lacks(store: &Store, base: &BaseId, parts: u64) -> Result<u64, Error> {
-    let folder = format!("{}/{base}", name::BASES);
-    let there: BTreeSet<String> =
-        store.list(&folder, None).await?.into_iter().map(|(name, _)| format!("{folder}/{name}")).collect();
-    Ok((0..parts).filter(|number| !there.contains(&name::part(base, *number))).count() as u64)
+    async fn objects_of(&self, base: &BaseId) -> Result<Vec<String>, Error> {
+        let folder = name::base(base);
+        Ok(self.store.list(&folder, None).await?.into_iter().map(|(name, _)| format!("{folder}/{name}")).collect())
+    }
 }
 
 fn random() -> u32 {

@@ -65,7 +65,7 @@ impl Place {
     }
 
     async fn add_base(&self, found: &mut Disposable, base: BaseId) -> Result<(), Error> {
-        let (folder, mut exists) = (format!("{}/{base}", name::BASES), false);
+        let (folder, mut exists) = (name::base(&base), false);
         for (file, bytes) in self.store.list(&folder, None).await? {
             let object = format!("{folder}/{file}");
             let part = file.strip_prefix("part/").and_then(|number| number.parse().ok());

@@ -7,16 +7,16 @@ use crate::error::Error;
 
 /// Dropped, it waits for those that write, and lets nobody begin: what is there afterwards stays as it is.
 #[derive(Debug, Default)]
-pub(super) struct Writers(Gate);
+pub(crate) struct Writers(Gate);
 
 /// For each of them; closed when it holds `true`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Gate(Arc<RwLock<bool>>);
+pub(crate) struct Gate(Arc<RwLock<bool>>);
 
 // === impl Writers ===
 
 impl Writers {
-    pub(super) fn gate(&self) -> Gate {
+    pub(crate) fn gate(&self) -> Gate {
         self.0.clone()
     }
 }
@@ -31,7 +31,7 @@ impl Drop for Writers {
 
 impl Gate {
     /// Does what writes, unless it comes too late. Blocks.
-    pub(super) fn pass<T>(&self, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    pub(crate) fn pass<T>(&self, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
         let closed = self.0.read().unwrap_or_else(PoisonError::into_inner);
         if *closed { Err(Error::Invalid("the restore was aborted".to_owned())) } else { work() }
     }

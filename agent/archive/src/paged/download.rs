@@ -1,0 +1,124 @@
+//! Restores a paged backup: creates its files, then writes the pages of its chain, oldest backup first.
+
+use std::collections::BTreeMap;
+use std::fs::{OpenOptions, Permissions};
+use std::io;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::format::{Index, Run, runs};
+use crate::error::Error;
+use crate::layout::{BaseId, Manifest};
+use crate::parts::{self, Item};
+use crate::place::writers::Writers;
+use crate::place::{Place, Progress, Told, blocking};
+
+/// The directory that is being restored. Blocks.
+struct Target {
+    root: PathBuf,
+    /// The size and mode of each file.
+    files: BTreeMap<PathBuf, (u64, u32)>,
+}
+
+impl Place {
+    pub(super) async fn index(&self, id: &BaseId, manifest: &Manifest) -> Result<Index, Error> {
+        let parse = |name: &str, part: &[u8]| serde_json::from_slice(part).map_err(|error| Error::damaged(name, error));
+        self.read_part(id, manifest.parts.saturating_sub(1), parse).await
+    }
+
+    pub(crate) async fn fetch_paged(
+        &self,
+        id: &BaseId,
+        manifest: &Manifest,
+        into: &Path,
+        progress: Told<'_>,
+    ) -> Result<(), Error> {
+        let (chain, index, writers) = (self.chain(id, manifest).await?, self.index(id, manifest).await?, Writers::default());
+        let (gate, root, name) = (writers.gate(), into.to_owned(), id.to_string());
+        let target = Arc::new(blocking(move || gate.pass(|| Target::create(root, &name, index))).await?);
+        let (parts, mut done) = (chain.iter().map(|(_, manifest)| manifest.parts).sum::<u64>(), 0);
+        let mut count_part = || {
+            done += 1;
+            progress(Progress { done: manifest.bytes / parts * done, total: manifest.bytes });
+        };
+        for (id, manifest) in &chain {
+            self.apply_pages(id, manifest, &target, &writers, &mut count_part).await?;
+        }
+        progress(Progress { done: manifest.bytes, total: manifest.bytes });
+        let gate = writers.gate();
+        blocking(move || gate.pass(|| target.set_modes())).await
+    }
+
+    async fn apply_pages(
+        &self,
+        id: &BaseId,
+        manifest: &Manifest,
+        target: &Arc<Target>,
+        writers: &Writers,
+        mut count_part: impl FnMut(),
+    ) -> Result<(), Error> {
+        let (index, is_full) = (Arc::new(self.index(id, manifest).await?), manifest.parent.is_none());
+        let apply = |number| {
+            let (gate, target, index) = (writers.gate(), Arc::clone(target), Arc::clone(&index));
+            self.read_part(id, number, move |name, part| gate.pass(|| target.write(&index, &runs(name, part)?, is_full)))
+        };
+        let numbers: Vec<u64> =
+            (0..manifest.parts.saturating_sub(1)).filter(|number| !index.hash_parts.contains(number)).collect();
+        let (mut parts, mut total) = (stream::iter(numbers).map(apply).buffer_unordered(self.store.limits().downloads()), 0);
+        while let Some(bytes) = parts.try_next().await? {
+            total += bytes;
+            count_part();
+        }
+        if total != index.page_bytes {
+            return Err(Error::damaged(&id.to_string(), "the size of its parts differs from its index"));
+        }
+        Ok(())
+    }
+}
+
+impl Target {
+    /// Files stay writable until [`Target::set_modes`].
+    fn create(root: PathBuf, name: &str, index: Index) -> Result<Self, Error> {
+        let (mut items, mut files) = (index.items.into_values().collect::<Vec<_>>(), BTreeMap::new());
+        for item in &mut items {
+            if let Item::File { path, size, mode, .. } = item {
+                files.insert(path.clone(), (*size, std::mem::replace(mode, 0o600)));
+            }
+        }
+        parts::create(&root, name, &items, &[])?;
+        Ok(Self { root, files })
+    }
+
+    /// Returns the size of all runs, including those of files that a later backup no longer has.
+    fn write(&self, index: &Index, runs: &[Run<'_>], is_full: bool) -> Result<u64, Error> {
+        for runs in runs.chunk_by(|a, b| a.file == b.file) {
+            if let Some((path, (size, _))) = index.path_of(runs[0].file).and_then(|path| self.files.get_key_value(path)) {
+                let path = self.root.join(path);
+                write_runs(&path, *size, runs, is_full).map_err(Error::local("write", &path))?;
+            }
+        }
+        Ok(runs.iter().map(|run| run.bytes.len() as u64).sum())
+    }
+
+    fn set_modes(&self) -> Result<(), Error> {
+        self.files.iter().try_for_each(|(path, (_, mode))| {
+            let path = self.root.join(path);
+            std::fs::set_permissions(&path, Permissions::from_mode(*mode)).map_err(Error::local("set the mode of", &path))
+        })
+    }
+}
+
+fn write_runs(path: &Path, size: u64, runs: &[Run<'_>], is_full: bool) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).open(path)?;
+    // Zeros of an incremental backup replace older contents, so they cannot be left as holes.
+    runs.iter().try_for_each(|run| {
+        if is_full {
+            parts::write_sparse(&file, run.offset, run.before(size))
+        } else {
+            file.write_all_at(run.before(size), run.offset)
+        }
+    })
+}

@@ -1,0 +1,140 @@
+//! Chooses the parent of a paged backup, and stores what its [`Sink`] produces.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, future, stream};
+use jiff::Timestamp;
+use tokio::sync::mpsc;
+
+use super::chain::Chains;
+use super::format::Index;
+use super::hashes::PageHashes;
+use super::sink::{Output, Sink};
+use crate::catalogue::Base;
+use crate::error::Error;
+use crate::layout::{BaseId, Manifest, name};
+use crate::place::{Place, Progress, Told, blocking};
+
+/// What decides between a full and an incremental backup.
+#[derive(Clone, Debug)]
+pub struct UploadOptions {
+    /// The member that takes the backup, as in [`Manifest::member`].
+    pub member: String,
+    /// `None` takes a full backup.
+    pub full_every_days: Option<u32>,
+    /// An existing directory for the parent's page hashes.
+    pub temporary_dir: PathBuf,
+}
+
+/// A backup that is being stored. After a failure, [`Place::delete_base`] removes its parts.
+#[derive(Debug)]
+pub struct Upload {
+    place: Place,
+    id: BaseId,
+    parent: Option<BaseId>,
+    input: mpsc::Receiver<Output>,
+}
+
+/// A backup that lacks only its manifest.
+#[derive(Debug)]
+pub struct Uploaded {
+    upload: Upload,
+    parts: u64,
+    bytes: u64,
+    stored: u64,
+}
+
+impl Place {
+    /// Starts a backup. It is incremental if the options allow that and the newest backup is intact.
+    pub async fn begin_upload(&self, options: &UploadOptions) -> Result<(Sink, Upload), Error> {
+        let (parent, hashes) = self.find_parent(options).await?.unzip();
+        let (output, input) = mpsc::channel(1);
+        let index = Index { recipients: self.store.recipients(), ..Index::default() };
+        let sink = Sink::new(index, hashes, self.store.limits().clone(), output);
+        Ok((sink, Upload { place: self.clone(), id: BaseId::unused().paged(parent.is_some()), parent, input }))
+    }
+
+    async fn find_parent(&self, options: &UploadOptions) -> Result<Option<(BaseId, PageHashes)>, Error> {
+        let Some(days) = options.full_every_days else { return Ok(None) };
+        let bases = self.bases().await?;
+        let Some(parent) = Chains::new(&bases).next_parent(&options.member, days, Timestamp::now()) else { return Ok(None) };
+        match self.read_hashes(parent, &options.temporary_dir).await {
+            Ok(hashes) => Ok(Some((parent.id.clone(), hashes))),
+            Err(error) if error.may_pass() => Err(error),
+            Err(error) => {
+                tracing::error!(parent = %parent.id, %error, "Taking a full backup instead of an incremental one");
+                Ok(None)
+            }
+        }
+    }
+
+    /// Fails if a backup on top of `parent` would not be restorable with the current key.
+    async fn read_hashes(&self, parent: &Base, directory: &Path) -> Result<PageHashes, Error> {
+        self.check_complete(&parent.id, &parent.manifest).await?;
+        let index = self.index(&parent.id, &parent.manifest).await?;
+        if index.recipients != self.store.recipients() {
+            return Err(Error::Invalid("the encryption key has changed".to_owned()));
+        }
+        let failure = self.last_drill().await?.map(|drill| drill.error).unwrap_or_default();
+        let hashes = Arc::new(PageHashes::create(directory, &index)?);
+        for (id, manifest) in self.chain(&parent.id, &parent.manifest).await? {
+            // Only a restore reads the pages, and its error names the damaged part.
+            if failure.contains(&name::base(&id)) {
+                return Err(Error::Invalid(format!("the last restore drill failed: {failure}")));
+            }
+            let index = Arc::new(self.index(&id, &manifest).await?);
+            for number in &index.hash_parts {
+                let (hashes, index) = (Arc::clone(&hashes), Arc::clone(&index));
+                self.read_part(&id, *number, move |name, part| hashes.apply(&index, &super::format::runs(name, part)?)).await?;
+            }
+        }
+        Ok(Arc::into_inner(hashes).expect("each reader has returned"))
+    }
+}
+
+impl Upload {
+    /// The backup's name.
+    #[must_use]
+    pub fn id(&self) -> &BaseId {
+        &self.id
+    }
+
+    /// Stores parts until the sink is finished. `total` is the expected size of all files, for `progress`.
+    pub async fn transfer(mut self, total: u64, progress: Told<'_>) -> Result<Uploaded, Error> {
+        let mut finished = None;
+        let parts = stream::poll_fn(|context| self.input.poll_recv(context)).filter_map(|output| {
+            match output {
+                Output::Part { number, bytes } => return future::ready(Some((number, bytes))),
+                Output::Progress(done) => progress(Progress { done, total: total.max(done) }),
+                Output::Finished { parts, bytes } => finished = Some((parts, bytes)),
+            }
+            future::ready(None)
+        });
+        let uploads = parts.map(|(number, bytes)| self.place.write_part(&self.id, number, move || Ok(bytes)));
+        let sizes: Vec<u64> = uploads.buffer_unordered(self.place.store.limits().uploads()).try_collect().await?;
+        let (parts, bytes) = finished.ok_or_else(|| Error::Invalid("the source of the backup ended early".to_owned()))?;
+        progress(Progress { done: bytes, total: bytes });
+        Ok(Uploaded { upload: self, parts, bytes, stored: sizes.iter().sum() })
+    }
+
+    /// Feeds the data directory of a stopped server into `sink`, and stores it.
+    pub async fn transfer_tree(self, mut sink: Sink, root: &Path, total: u64, progress: Told<'_>) -> Result<Uploaded, Error> {
+        let root = root.to_owned();
+        // The sink outlives a failed read, so the first error is the cause.
+        let read = async {
+            let (result, sink) = blocking(move || Ok((sink.tree(&root), sink))).await?;
+            result?;
+            blocking(move || sink.finish()).await
+        };
+        Ok(future::try_join(read, self.transfer(total, progress)).await?.1)
+    }
+}
+
+impl Uploaded {
+    /// Writes the manifest. The backup exists once this has returned.
+    pub async fn commit(self, manifest: Manifest) -> Result<(), Error> {
+        let Self { upload: Upload { place, id, parent, .. }, parts, bytes, stored } = self;
+        place.commit_base(&id, Manifest { parent, parts, bytes, stored, ..manifest }).await
+    }
+}
