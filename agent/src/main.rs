@@ -7,7 +7,7 @@ mod failure;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use regent_core::Reason;
 use regent_dataops::migrate::{adopt, online};
 use regent_dataops::{archiver, backup, dispose, journal, restore, upgrade};
@@ -30,6 +30,19 @@ struct Cli {
 #[derive(Subcommand)]
 #[command(defer = true)]
 enum Command {
+    /// Create a cluster on this host, adopting any existing data, and print the command that adds other hosts.
+    #[command(after_help = "Examples:
+  regent init --cluster shop --dry-run
+  regent init --cluster shop --address 10.0.0.1 --json")]
+    Init(regent_setup::init::Args),
+    /// Add this host to a cluster, as a replica or a witness.
+    #[command(after_help = "Examples:
+  regent join 10.0.0.1:7002 --token-file join-token
+  regent join 10.0.0.1:7002 --token-file join-token --witness")]
+    Join(regent_setup::join::Args),
+    /// Answer `regent join` until the token expires. `regent init` starts this process.
+    #[command(hide = true)]
+    JoinService(regent_setup::join_service::Args),
     /// Run the agent. The supervisor must be started separately.
     Agent(AgentArgs),
     /// Run the supervisor and the agent together on a VM or bare-metal host.
@@ -57,6 +70,8 @@ enum Command {
     },
     /// Take a base backup of this member's database now.
     Backup(backup::Args),
+    /// Restore the newest backup into a temporary copy, test it, and record the result. Runs on any machine with the server binaries.
+    VerifyBackup(restore::verify::Args),
     /// Print the event journal that is archived in the backup repository, as JSON lines.
     #[command(after_help = "Examples:
   regent journal --config regent.yaml > journal.jsonl
@@ -86,6 +101,19 @@ enum Command {
     Upgrade(upgrade::Args),
     /// Print the supported database versions as a Markdown table.
     Versions,
+    /// Print a shell completion script.
+    #[command(after_help = "Examples:
+  regent completion bash > /etc/bash_completion.d/regent")]
+    Completion {
+        /// Generate the script for this shell.
+        shell: clap_complete::Shell,
+    },
+    /// Write the man pages. `make dist` runs this command.
+    #[command(hide = true)]
+    Manpages {
+        /// Write to this existing directory.
+        directory: PathBuf,
+    },
     /// Stop this pod's agent so that it restarts from the image now in the pod's spec.
     Restart,
     /// Copy this binary for use in the database container. Runs in an init container.
@@ -205,9 +233,11 @@ impl Command {
             Self::Proxy(_) => Reason::ProxyFailed,
             Self::Check { .. } => Reason::ConfigInvalid,
             Self::Archive(_) | Self::Backup(_) | Self::Journal(_) | Self::Dispose(_) => Reason::BackupFailed,
-            Self::Restore(_) | Self::Volume(_) => Reason::RestoreFailed,
+            Self::Restore(_) | Self::VerifyBackup(_) | Self::Volume(_) => Reason::RestoreFailed,
             Self::Adopt(_) | Self::MoveIn(_) => Reason::MigrationFailed,
+            Self::Init(_) | Self::Join(_) | Self::JoinService(_) => Reason::SetupFailed,
             Self::Upgrade(_) => Reason::UpgradeFailed,
+            Self::Completion { .. } | Self::Manpages { .. } => Reason::InvalidRequest,
             Self::Certs(_) | Self::Versions | Self::Install { .. } | Self::Carry { .. } | Self::Folder { .. } => {
                 Reason::SetupFailed
             }
@@ -247,10 +277,14 @@ fn main() -> ExitCode {
             logs::start(args.log_format);
             regent_proxy::run(args.proxy)
         }
+        Command::Init(args) => regent_setup::init::run(&args),
+        Command::Join(args) => regent_setup::join::run(&args),
+        Command::JoinService(args) => regent_setup::join_service::run(&args),
         Command::Archive(args) => archiver::run(&args),
         Command::Certs(args) => certs(&args),
         Command::Check { config } => check(&config),
         Command::Backup(args) => backup::run(&args),
+        Command::VerifyBackup(args) => restore::verify::run(&args),
         Command::Journal(args) => journal::run(&args),
         Command::Dispose(args) => dispose::run(&args),
         Command::Restore(args) => regent_dataops::run_restore(&args),
@@ -262,6 +296,11 @@ fn main() -> ExitCode {
             print!("{}", regent_core::versions::markdown());
             Ok(())
         }
+        Command::Completion { shell } => {
+            clap_complete::generate(shell, &mut Cli::command(), "regent", &mut std::io::stdout());
+            Ok(())
+        }
+        Command::Manpages { directory } => clap_mangen::generate_to(Cli::command(), directory).map_err(anyhow::Error::from),
         Command::Restart => pod::restart(),
         Command::Install { volume, make, handover, target } => volume
             .map_or(Ok(()), |volume| existing_data::refuse(&volume))
@@ -338,7 +377,8 @@ fn run_both(args: &AgentArgs) -> anyhow::Result<()> {
         command.arg("--").args(&supervisor.command);
         child = Some(command.spawn()?);
     }
-    let backups = config.backup.as_ref().filter(|_| config.database.is_some()).map(|_| archiver::ArchiverProcess::start(path));
+    let archives = config.backup.is_some() && config.database.is_some() || config.is_backup_host();
+    let backups = archives.then(|| archiver::ArchiverProcess::start(path));
     let result = agent(args);
     drop(backups);
     if let Some(mut child) = child {
@@ -379,7 +419,7 @@ fn certs(args: &CertsArgs) -> anyhow::Result<()> {
 }
 
 fn check(path: &std::path::Path) -> anyhow::Result<()> {
-    let config = config::Config::load(path)?;
+    let config = config::Config::load_for_backups(path)?;
     setup::check(&config)?;
     setup::check_optional_files(&config)?;
     for (name, value) in config.database.iter().flat_map(|database| &database.server_settings) {

@@ -15,7 +15,7 @@ CRATES = [
     "engine consensus api router proxy kube ctl controller",
     "archive",
     "node",
-    "runtime dataops",
+    "runtime dataops setup",
     "regent",
 ]
 # These run away from the database, and use nothing else.

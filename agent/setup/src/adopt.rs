@@ -1,0 +1,67 @@
+//! Runs `regent adopt` for `regent init`.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+
+use crate::instance::Instance;
+use crate::plan::Plan;
+use crate::{CONFIG, ETC, apply, config_text};
+
+#[derive(clap::Args)]
+pub(crate) struct AdoptOptions {
+    /// Adopt the server that runs on this data directory. By default Regent adopts the only one that holds data.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) from: Option<PathBuf>,
+    /// Log in to the adopted server with this account, if root cannot log in over its socket.
+    #[arg(long, value_name = "NAME", requires = "password_file")]
+    login: Option<String>,
+    /// Read the password for --login from this file.
+    #[arg(long, value_name = "FILE", requires = "login")]
+    password_file: Option<PathBuf>,
+}
+
+/// Runs the adoption's checks against a temporary copy of the planned files. Prints the report.
+pub(crate) fn rehearse(plan: &Plan, old: &Instance, options: &AdoptOptions) -> anyhow::Result<()> {
+    let stage = tempfile::Builder::new().prefix("regent-init").tempdir_in("/run")?;
+    for file in &plan.files {
+        if let Ok(name) = file.path.strip_prefix(ETC) {
+            regent_sys::file::write_private(&stage.path().join(name), &file.text)?;
+        }
+    }
+    // The CA does not exist yet, and development certificates are not checked.
+    let text = config_text::without(&plan.config, &["tls"]) + &format!("tls: {{ development: {ETC} }}\n");
+    let config = stage.path().join("regent.yaml");
+    fs::write(&config, text.replace(ETC, &stage.path().to_string_lossy()))?;
+    execute(command(&config, old, options)?.arg("--dry-run"), true)
+}
+
+pub(crate) fn run(plan: &Plan, old: &Instance, options: &AdoptOptions, lock: &File) -> anyhow::Result<()> {
+    // The child inherits the lock, because it continues if this process is killed.
+    execute(command(Path::new(CONFIG), old, options)?.stdin(lock.try_clone()?), false)?;
+    apply::disable(old)?;
+    // The adoption has added files that the agent cannot read yet.
+    apply::shared_files(&plan.config)?.iter().try_for_each(apply::write)
+}
+
+fn command(config: &Path, old: &Instance, options: &AdoptOptions) -> anyhow::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["adopt", "--config"]).arg(config).arg("--from").arg(&old.directory);
+    command.arg(old.unit.as_ref().map_or_else(|| "--stop".to_owned(), |unit| format!("--stop-unit={unit}")));
+    if let (Some(login), Some(file)) = (&options.login, &options.password_file) {
+        command.arg(format!("--login={login}")).arg("--password-file").arg(file);
+    }
+    Ok(command)
+}
+
+fn execute(command: &mut Command, verbose: bool) -> anyhow::Result<()> {
+    let output = command.output().context("cannot run `regent adopt`")?;
+    if verbose || !output.status.success() {
+        eprint!("{}", String::from_utf8_lossy(&output.stdout));
+    }
+    let error = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "cannot adopt the existing data: {}", error.trim().trim_start_matches("regent: "));
+    Ok(())
+}

@@ -1,0 +1,150 @@
+//! Carries out a plan. The plan is saved first and each step is idempotent, so a repeated command resumes it.
+
+use std::fs::{self, Permissions};
+use std::io::{ErrorKind, Write as _};
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::fs::{PermissionsExt as _, chown, fchown};
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use regent_core::{MemberId, Reason};
+use regent_node::config::Config;
+use regent_sys::file;
+
+use crate::instance::Instance;
+use crate::plan::{File, Plan, Readers};
+use crate::{AGENT_DIR, CA_DIR, CONFIG, ETC, TLS_DIR, config_text, host};
+
+/// Exists from the first change until the cluster has the member.
+const PENDING: &str = "/var/lib/regent/setup.json";
+
+pub(crate) enum Progress {
+    Fresh,
+    Interrupted(Plan),
+    Configured,
+}
+
+pub(crate) fn progress() -> anyhow::Result<Progress> {
+    match fs::read(PENDING) {
+        Ok(text) => Ok(Progress::Interrupted(serde_json::from_slice(&text).with_context(|| format!("{PENDING} is damaged"))?)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error).context(PENDING),
+        Err(_) if Path::new(CONFIG).exists() => Ok(Progress::Configured),
+        Err(_) => {
+            for directory in [AGENT_DIR, CA_DIR, TLS_DIR] {
+                host::require_empty(directory, "it is left from an earlier installation, so move it away")?;
+            }
+            Ok(Progress::Fresh)
+        }
+    }
+}
+
+/// Checks that nothing is in the plan's way, and listens on the member's ports.
+pub(crate) fn preflight(plan: &Plan) -> anyhow::Result<Vec<TcpListener>> {
+    let config = config_text::parse(&plan.config)?;
+    // A reclone deletes siblings of the data directory.
+    let remedy = "the data directory needs an empty parent. Move the contents away, or give `regent init` another --data-dir";
+    data_parent(&config).map_or(Ok(()), |parent| host::require_empty(parent, remedy))?;
+    plan.disable.iter().try_for_each(Instance::require_stoppable)?;
+    let listen = &config.listen;
+    let ports = [listen.peer, listen.api, listen.read_write].into_iter().chain(listen.read_only);
+    let mut listeners = ports.map(|port| host::listen(listen.host, port)).collect::<Result<Vec<_>, _>>()?;
+    let stops_a_server = plan.disable.iter().chain(&plan.adopt).any(|old| old.is_running);
+    for port in config.server_ports().into_iter().filter(|port| *port != 0) {
+        if stops_a_server {
+            listeners.extend(host::listen(listen.host, port).ok());
+        } else {
+            host::listen(Ipv4Addr::LOCALHOST.into(), port)?;
+            listeners.push(host::listen(listen.host, port)?);
+        }
+    }
+    Ok(listeners)
+}
+
+fn data_parent(config: &Config) -> Option<&Path> {
+    config.database.as_ref()?.data_dir.parent()
+}
+
+/// Does everything up to the adoption.
+pub(crate) fn prepare(plan: &Plan) -> anyhow::Result<()> {
+    eprintln!("{}", plan.steps().join("\n"));
+    fs::create_dir_all("/var/lib/regent")?;
+    file::write_private(Path::new(PENDING), serde_json::to_vec(plan)?).context(PENDING)?;
+    directory(Path::new(ETC), "regent", 0o751)?;
+    directory(Path::new(TLS_DIR), "regent", 0o750)?;
+    let config = config_text::parse(&plan.config)?;
+    config.exchange.iter().try_for_each(|exchange| directory(exchange, "regent-archive", 0o2770))?;
+    // A newly mounted volume belongs to root.
+    if let Some((parent, user)) = data_parent(&config).zip(config.supervisor.as_ref().and_then(|one| one.user.as_ref())) {
+        fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
+        host::run("chown", &[&format!("{user}:"), &parent.to_string_lossy()])?;
+    }
+    plan.files.iter().try_for_each(write)?;
+    plan.disable.iter().try_for_each(disable)
+}
+
+pub(crate) fn start(plan: &Plan) -> anyhow::Result<()> {
+    host::run("systemctl", &["daemon-reload"])?;
+    systemctl(&["enable", "--now"], plan)
+}
+
+pub(crate) fn systemctl(action: &[&str], plan: &Plan) -> anyhow::Result<()> {
+    let arguments: Vec<&str> = action.iter().copied().chain(plan.units.iter().map(String::as_str)).collect();
+    host::run("systemctl", &arguments).map(drop)
+}
+
+pub(crate) fn finish() -> anyhow::Result<()> {
+    fs::remove_file(PENDING).context(PENDING)
+}
+
+/// An operator may have stopped the member for a restore or an upgrade, so a repeated command does not start it.
+pub(crate) fn require_running() -> anyhow::Result<()> {
+    let message = format!("{CONFIG} exists, but regent-agent is stopped: start Regent's services with `systemctl start`");
+    ensure!(host::run("systemctl", &["is-active", "regent-agent"]).is_ok(), Reason::NotReady.tag(message));
+    Ok(())
+}
+
+pub(crate) fn disable(old: &Instance) -> anyhow::Result<()> {
+    if let Some(path) = old.start_conf().filter(|path| path.exists()) {
+        fs::write(path, "manual\n")?;
+    }
+    old.unit.iter().try_for_each(|unit| host::run("systemctl", &["disable", "--now", unit]).map(drop))
+}
+
+pub(crate) fn read(path: impl AsRef<Path>) -> anyhow::Result<String> {
+    fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.as_ref().display()))
+}
+
+pub(crate) fn write(new: &File) -> anyhow::Result<()> {
+    let (group, mode) = match new.readers {
+        Readers::Agent => (host::group_id("regent")?, 0o640),
+        Readers::AgentAndArchiver => (host::group_id("regent-archive")?, 0o640),
+        Readers::Everyone => (0, 0o644),
+    };
+    new.path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    let fill = |file: &mut fs::File| fchown(&*file, None, Some(group)).and_then(|()| file.write_all(new.text.as_bytes()));
+    file::replace(&new.path, mode, fill).with_context(|| format!("cannot write {}", new.path.display()))
+}
+
+fn directory(path: &Path, group: &str, mode: u32) -> anyhow::Result<()> {
+    fs::create_dir_all(path).with_context(|| format!("cannot create {}", path.display()))?;
+    chown(path, None, Some(host::group_id(group)?))?;
+    Ok(fs::set_permissions(path, Permissions::from_mode(mode))?)
+}
+
+/// The files that a member needs from the CA's directory.
+pub(crate) fn certificates(id: MemberId) -> anyhow::Result<Vec<File>> {
+    let copy = |name| Ok(File::new(format!("{TLS_DIR}/{name}"), Readers::Agent, read(format!("{CA_DIR}/{name}"))?));
+    ["ca.pem".to_owned(), format!("{id}.pem"), format!("{id}.key")].into_iter().map(copy).collect()
+}
+
+/// The files in `/etc/regent` that `config` names. The archiver gets no API token.
+pub(crate) fn shared_files(config: &str) -> anyhow::Result<Vec<File>> {
+    let for_archiver = config_text::without(config, &["token_file", "named_tokens_file", "notifications"]);
+    let for_archiver = config_text::named_files(&for_archiver)?;
+    let copy = |path| {
+        let readers = if for_archiver.contains(path) { Readers::AgentAndArchiver } else { Readers::Agent };
+        Ok(File::new(path, readers, read(path)?))
+    };
+    let named = config_text::named_files(config)?;
+    named.iter().filter(|path| path.starts_with(ETC)).map(copy).collect()
+}

@@ -1,0 +1,92 @@
+//! Reads the cluster's state from the agents, and waits for a member.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use regent_client::{Connection, Request};
+use regent_core::message::Role;
+use regent_core::state::SyncMode;
+use regent_core::view::ClusterView;
+use regent_core::{MemberId, Reason};
+use regent_node::config::Config;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{TLS_DIR, apply, protocol};
+
+/// The view of the first member that knows a Raft leader.
+pub(crate) async fn view(config: &Config) -> anyhow::Result<ClusterView> {
+    let mut roots = rustls::RootCertStore::empty();
+    for ca in regent_certs::cas(&apply::read(format!("{TLS_DIR}/ca.pem"))?)? {
+        roots.add(ca.certificate)?;
+    }
+    let roots = Arc::new(roots);
+    for member in &config.members {
+        let ask = async {
+            let tls = protocol::verified(Arc::clone(&roots), MemberId(member.id))?;
+            let connection = Connection::open(&member.api, Some(tls)).await?;
+            anyhow::Ok(connection.send(&member.api, Request::get("/cluster")).await?.json::<ClusterView>()?)
+        };
+        if let Ok(Ok(view)) = timeout(Duration::from_secs(4), ask).await
+            && view.leader.is_some()
+        {
+            return Ok(view);
+        }
+    }
+    bail!("no agent reports a Raft leader")
+}
+
+/// Polls until `obstacle` finds none.
+pub(crate) async fn wait(
+    config: &Config,
+    limit: Duration,
+    obstacle: impl Fn(&ClusterView) -> Option<String>,
+) -> anyhow::Result<ClusterView> {
+    let (started, mut reported, name) = (Instant::now(), Instant::now(), &config.member.name);
+    loop {
+        let why = match view(config).await.map(|view| (obstacle(&view), view)) {
+            Ok((None, view)) => return Ok(view),
+            Ok((Some(why), _)) => why,
+            Err(error) => error.to_string(),
+        };
+        if started.elapsed() > limit {
+            bail!(Reason::NotReady.tag(format!(
+                "{name} is not ready after {limit:?}: {why}. Its services keep running: read \
+                 `journalctl -u regent-agent -u regent-supervisor`, or repeat this command to wait longer"
+            )));
+        }
+        if reported.elapsed() > Duration::from_secs(10) {
+            eprintln!("Waiting for {name}: {why}");
+            reported = Instant::now();
+        }
+        sleep(Duration::from_millis(300)).await;
+    }
+}
+
+pub(crate) async fn wait_until_ready(config: &Config, limit: Duration) -> anyhow::Result<ClusterView> {
+    let id = config.written_id().context("this member was added by hand: check it with `regentctl list`")?;
+    wait(config, limit, |view| not_ready(view, id)).await
+}
+
+fn not_ready(view: &ClusterView, id: MemberId) -> Option<String> {
+    let Some(me) = view.members.iter().find(|member| member.id == id) else { return Some("it is not a member".to_owned()) };
+    let (is_ready, otherwise) = match me.role {
+        _ if view.members.len() > 2 && !me.standing.is_empty() => (false, "it has no vote yet"),
+        Role::Witness => (true, ""),
+        Role::Replica if view.sync.mode == SyncMode::Async => (true, ""),
+        Role::Replica => (me.in_sync_set && view.sync.mode == SyncMode::Sync, "it is not in the sync set yet"),
+        _ => (me.writable, &*view.status),
+    };
+    (!is_ready).then(|| if me.why_not.is_empty() { otherwise } else { &me.why_not }.to_owned())
+}
+
+/// The sentence that ends both commands.
+pub(crate) fn summary(config: &Config, view: &ClusterView) -> String {
+    let databases = view.members.iter().filter(|member| member.role != Role::Witness).count();
+    let advice = match (view.members.len(), databases) {
+        (_, ..=1) => " The data has only one copy until a replica joins.",
+        (2, _) => " Automatic failover needs a third member, which may be a witness.",
+        _ => "",
+    };
+    format!("{} of cluster {} is ready.{advice}", config.member.name, config.cluster)
+}

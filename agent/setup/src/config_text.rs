@@ -1,0 +1,183 @@
+//! Renders `regent.yaml`. A new member inherits the first host's file as text, with later additions such as `backup` and comments.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow};
+use regent_core::{EngineKind, MemberId, Reason};
+use regent_node::config::Config;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::server::Server;
+use crate::{AGENT_DIR, CLIENT_RULES, ETC, TLS_DIR};
+
+/// An entry of `members`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Peer {
+    pub(crate) id: MemberId,
+    pub(crate) name: String,
+    pub(crate) peer: String,
+    pub(crate) api: String,
+    /// Empty for a witness.
+    pub(crate) database: String,
+}
+
+/// What differs between members.
+pub(crate) struct Machine {
+    pub(crate) address: IpAddr,
+    /// `None` on a witness.
+    pub(crate) server: Option<Server>,
+    pub(crate) cache_mb: u64,
+}
+
+/// What `regent init` decides for all members.
+pub(crate) struct NewCluster<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) engine: EngineKind,
+    pub(crate) data_dir: &'a Path,
+    pub(crate) port: Option<u16>,
+    pub(crate) lease_ms: Option<u64>,
+    pub(crate) adopts: bool,
+}
+
+impl Peer {
+    /// All members use the same ports.
+    pub(crate) fn new(id: MemberId, address: IpAddr, witness: bool, like: &Config) -> Self {
+        let at = |port| SocketAddr::new(address, port).to_string();
+        let database = if witness { String::new() } else { at(like.server_ports()[0]) };
+        Self { id, name: id.to_string(), peer: at(like.listen.peer), api: at(like.listen.api), database }
+    }
+}
+
+/// The template for [`for_member`] on the first host.
+pub(crate) fn template(cluster: &NewCluster<'_>) -> String {
+    let is_postgres = cluster.engine == EngineKind::Postgres;
+    let (name, data_dir, engine) = (json!(cluster.name), json!(cluster.data_dir), cluster.engine);
+    let port = cluster.port.unwrap_or(if is_postgres { 5432 } else { 3306 });
+    let mut text = format!(
+        "cluster: {name}
+engine: {engine}
+member: {{ name: m1 }}
+directory: {AGENT_DIR}
+grace_ms: 90000
+listen: {{ host: 0.0.0.0, peer: 7001, api: 8008, read_write: 6001, read_only: 6002 }}
+tls: {{ development: {TLS_DIR} }}
+token_file: {ETC}/token
+database:
+  data_dir: {data_dir}
+  run_dir: /run/regent/db
+  port: {port}
+  cache_mb: 64
+  admin_password_file: {ETC}/admin
+  replication_password_file: {ETC}/replication
+  server_settings_file: {ETC}/server-settings.yaml
+"
+    );
+    if !is_postgres {
+        text += "  admin_port: 33062\n  root_host: localhost\n";
+    }
+    if !cluster.adopts {
+        text += &format!("  root_password_file: {ETC}/superuser\n");
+        text += &format!("  application: {{ user: app, password_file: {ETC}/app, database: app }}\n");
+    } else if is_postgres {
+        text += &format!("  client_rules_file: {CLIENT_RULES}\n  client_maps_file: {ETC}/client-maps.conf\n");
+    }
+    text.extend(cluster.lease_ms.map(|lease| format!("settings: {{ lease_ms: {lease} }}\n")));
+    text
+}
+
+/// Adapts another member's configuration to `machine`. `members` includes it.
+pub(crate) fn for_member(template: &str, id: MemberId, machine: &Machine, members: &[Peer]) -> anyhow::Result<String> {
+    let listen = parse(template)?.listen;
+    let (host, read_only) = (json!(machine.address), json!(listen.read_only));
+    let ports = format!("peer: {}, api: {}, read_write: {}, read_only: {read_only}", listen.peer, listen.api, listen.read_write);
+    let mut text = without(template, &["member", "listen", "tls", "supervisor", "witness", "tags", "join"]);
+    text += &format!("member: {{ id: {}, name: {id} }}\nlisten: {{ host: {host}, {ports} }}\n", id.0);
+    text += &format!("tls: {{ ca: {TLS_DIR}/ca.pem, cert: {TLS_DIR}/{id}.pem, key: {TLS_DIR}/{id}.key }}\n");
+    if let Some(server) = &machine.server {
+        let (binary, user, cache) = (json!(server.binary), server.user(), format!("  cache_mb: {}\n", machine.cache_mb));
+        text = text.split_inclusive('\n').map(|line| if line.starts_with("  cache_mb:") { &cache } else { line }).collect();
+        text += &format!("supervisor: {{ socket: /run/regent/supervisor.sock, command: [{binary}], user: {user} }}\n");
+    } else {
+        text = without(&text, &["database"]) + "witness: true\n";
+    }
+    with_members(&text, members)
+}
+
+pub(crate) fn with_members(text: &str, members: &[Peer]) -> anyhow::Result<String> {
+    let mut text = without(text, &["members"]) + "members:\n";
+    for Peer { id, name, peer, api, database } in members {
+        let role = if database.is_empty() { "witness: true".to_owned() } else { format!("database: {}", json!(database)) };
+        text += &format!("  - {{ id: {}, name: {}, peer: {}, api: {}, {role} }}\n", id.0, json!(name), json!(peer), json!(api));
+    }
+    parse(&text)?.check().map_err(|why| anyhow!(Reason::ConfigInvalid.tag(why)))?;
+    Ok(text)
+}
+
+/// Sets the addresses in `ctl.yaml`.
+pub(crate) fn with_addresses(text: &str, members: &[Peer]) -> String {
+    let addresses: Vec<&String> = members.iter().map(|member| &member.api).collect();
+    format!("{}addresses: {}\n", without(text, &["addresses"]), json!(addresses))
+}
+
+/// Removes top-level keys with their values.
+pub(crate) fn without(text: &str, keys: &[&str]) -> String {
+    let mut is_dropped = false;
+    let is_kept = |line: &&str| {
+        if line.starts_with(char::is_alphabetic) {
+            is_dropped = line.split_once(':').is_some_and(|(key, _)| keys.contains(&key));
+        }
+        !is_dropped || line.starts_with('#')
+    };
+    text.lines().filter(is_kept).flat_map(|line| [line, "\n"]).collect()
+}
+
+pub(crate) fn parse(text: &str) -> anyhow::Result<Config> {
+    serde_saphyr::from_str(text).with_context(|| Reason::ConfigInvalid.tag("cannot use the first host's configuration"))
+}
+
+/// The values of all `…_file` keys, except database parameters.
+pub(crate) fn named_files(text: &str) -> anyhow::Result<Vec<PathBuf>> {
+    fn collect(key: &str, value: &Value) -> Vec<PathBuf> {
+        match value {
+            Value::String(path) if key.ends_with("_file") => vec![path.into()],
+            Value::Array(items) => items.iter().flat_map(|item| collect(key, item)).collect(),
+            Value::Object(map) if key != "server_settings" => map.iter().flat_map(|(key, item)| collect(key, item)).collect(),
+            _ => Vec::new(),
+        }
+    }
+    Ok(collect("", &serde_saphyr::from_str(text)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use regent_core::versions::Version;
+
+    use super::*;
+
+    fn inherit(server: Option<Server>) -> String {
+        let (engine, data_dir) = (EngineKind::Mysql, Path::new(crate::DATA_DIR));
+        let first = template(&NewCluster { name: "null", engine, data_dir, port: None, lease_ms: None, adopts: false })
+            + "tags:\n  nofailover: true\n# Nightly\nbackup:\n  store: s3://backups/regent\n  options_file: /etc/regent/s3";
+        let machine = Machine { address: "fd00::2".parse().unwrap(), server, cache_mb: 512 };
+        let me = Peer::new(MemberId(2), machine.address, machine.server.is_none(), &parse(&first).unwrap());
+        for_member(&first, me.id, &machine, &[me]).unwrap()
+    }
+
+    #[test]
+    fn a_replica_inherits_later_additions_but_nothing_that_describes_the_first_host() {
+        let text = inherit(Some(Server { engine: EngineKind::Mysql, binary: "/mysqld".into(), version: Version(8, 4, 0) }));
+        let config = parse(&text).unwrap();
+        assert!(config.backup.is_some() && text.contains("# Nightly") && !config.own_info().tags.nofailover);
+        assert_eq!((&*config.cluster, &*config.database_address()), ("null", "[fd00::2]:3306"));
+        assert_eq!(config.database.unwrap().cache_mb, 512);
+    }
+
+    #[test]
+    fn a_witness_needs_no_database_password() {
+        let mut files = named_files(&inherit(None)).unwrap();
+        files.sort();
+        assert_eq!(files, ["/etc/regent/s3", "/etc/regent/token"].map(PathBuf::from));
+    }
+}

@@ -1,0 +1,110 @@
+//! Inspects this host: privileges, addresses, memory and ports.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::net::{IpAddr, TcpListener};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, bail, ensure};
+use regent_core::Reason;
+
+/// Checks the prerequisites of both commands, and excludes a second one until the file is dropped.
+pub(crate) fn lock() -> anyhow::Result<File> {
+    ensure!(rustix::process::geteuid().is_root(), Reason::AccessDenied.tag("this command sets up services: run it as root"));
+    ensure!(Path::new("/run/systemd/system").exists(), "systemd is not running: write a configuration, and use `regent run`");
+    ensure!(has_unit("regent-agent.service"), "regent-agent.service is not installed: install Regent's package");
+    group_id("regent-archive")?;
+    let file = File::options().append(true).create(true).mode(0o600).open("/run/regent-setup.lock")?;
+    let busy = "another `regent init` or `regent join` is running on this host: wait until it has finished";
+    ensure!(file.try_lock().is_ok(), Reason::OperationPending.tag(busy));
+    Ok(file)
+}
+
+/// Returns the standard output. The deadline leaves time for a unit's own stop timeout.
+pub(crate) fn run(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
+    let output = Command::new("timeout").args(["--foreground", "--verbose", "300", program]).args(arguments).output()?;
+    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+    ensure!(output.status.success(), "`{program} {}` failed: {}", arguments.join(" "), text(&output.stderr));
+    Ok(text(&output.stdout))
+}
+
+/// False for an alias, which disappears when its unit is disabled.
+pub(crate) fn has_unit(unit: &str) -> bool {
+    let shown = run("systemctl", &["show", "--value", "--property=Id,LoadState", unit]);
+    shown.is_ok_and(|shown| shown.lines().eq([unit, "loaded"]))
+}
+
+pub(crate) fn group_id(name: &str) -> anyhow::Result<u32> {
+    let id = run("getent", &["group", name]).ok().and_then(|entry| entry.split(':').nth(2)?.parse().ok());
+    id.with_context(|| format!("the group {name} does not exist: run `systemd-sysusers`"))
+}
+
+pub(crate) fn paths(pattern: &str) -> impl Iterator<Item = PathBuf> + use<> {
+    glob::glob(pattern).into_iter().flatten().flatten()
+}
+
+pub(crate) fn has_entries(directory: &Path) -> bool {
+    let counts = |name: &str| name != "lost+found" && !name.ends_with(".supervisor.lock");
+    fs::read_dir(directory).is_ok_and(|entries| entries.flatten().any(|entry| counts(&entry.file_name().to_string_lossy())))
+}
+
+pub(crate) fn require_empty(directory: impl AsRef<Path>, remedy: &str) -> anyhow::Result<()> {
+    let message = format!("{} is not empty: {remedy}", directory.as_ref().display());
+    ensure!(!has_entries(directory.as_ref()), Reason::DataDirectoryNotEmpty.tag(message));
+    Ok(())
+}
+
+/// The host's memory, or the limit of its container.
+pub(crate) fn memory_mb() -> u64 {
+    let system = rustix::system::sysinfo();
+    let limit = fs::read_to_string("/sys/fs/cgroup/memory.max").ok().and_then(|text| text.trim().parse().ok());
+    (system.totalram * u64::from(system.mem_unit)).min(limit.unwrap_or(u64::MAX)) >> 20
+}
+
+pub(crate) fn address() -> anyhow::Result<IpAddr> {
+    let interfaces = if_addrs::get_if_addrs()?.into_iter().filter(|one| !one.is_loopback() && !one.is_link_local());
+    choose_address(interfaces.map(|one| (one.ip(), one.name)).collect())
+}
+
+/// Does not guess among several: the default route often has the public address.
+fn choose_address(mut found: Vec<(IpAddr, String)>) -> anyhow::Result<IpAddr> {
+    found.retain(|(_, interface)| !["docker", "podman", "virbr"].iter().any(|bridge| interface.starts_with(bridge)));
+    if found.iter().any(|(address, _)| address.is_ipv4()) {
+        found.retain(|(address, _)| address.is_ipv4());
+    }
+    let listed: Vec<String> = found.iter().map(|(address, interface)| format!("{address} on {interface}")).collect();
+    match found[..] {
+        [(address, _)] => Ok(address),
+        [] => bail!("this host has no network address: connect it, or specify --address"),
+        _ => bail!("this host has several addresses ({}): choose one with --address", listed.join(", ")),
+    }
+}
+
+/// Proves that the port is free. While the listener exists, another host can test the firewall.
+pub(crate) fn listen(address: IpAddr, port: u16) -> anyhow::Result<TcpListener> {
+    match TcpListener::bind((address, port)) {
+        Ok(listener) if !address.is_unspecified() => Ok(listener),
+        Err(error) if error.kind() == ErrorKind::AddrInUse => {
+            bail!(Reason::AddressInUse.tag(format!("port {port} is in use on {address}: stop the program that `ss -ltnp` shows")))
+        }
+        _ => bail!("cannot listen on {address}: specify an address of this host with --address"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_is_derived_only_if_it_is_unambiguous() {
+        let choose = |all: &[(&str, &str)]| {
+            let found = all.iter().map(|(address, name)| (address.parse().unwrap(), (*name).to_owned())).collect();
+            choose_address(found).map_or_else(|error| error.to_string(), |address| address.to_string())
+        };
+        assert_eq!(choose(&[("172.17.0.1", "docker0"), ("fd00::1", "eth0"), ("10.0.0.1", "eth0")]), "10.0.0.1");
+        assert_eq!(choose(&[("fd00::1", "eth0")]), "fd00::1");
+        assert!(choose(&[("192.0.2.1", "eth0"), ("10.0.0.1", "eth1")]).ends_with("--address"));
+    }
+}

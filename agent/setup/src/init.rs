@@ -1,0 +1,168 @@
+//! `regent init`: sets up the first member and prints the `regent join` line.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use regent_core::versions::Version;
+use regent_core::{EngineKind, MemberId, Reason};
+use regent_node::config::Config;
+use serde_json::json;
+
+use crate::apply::{self, Progress};
+use crate::config_text::{self, Machine, NewCluster};
+use crate::plan::{self, File, Plan, Readers};
+use crate::{CA_DIR, CONFIG, DATA_DIR, ETC, Options, adopt, cluster, host, instance, join_service, server, token};
+
+const FIRST: MemberId = MemberId(1);
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Name the cluster. The default is `main`.
+    #[arg(long, value_name = "NAME", value_parser = cluster_name)]
+    cluster: Option<String>,
+    /// Use `postgres`, `mysql` or `mariadb`. Needed if several are installed.
+    #[arg(long)]
+    engine: Option<EngineKind>,
+    /// Keep the data here on all members. Its parent must be Regent's alone. The default is /var/lib/regent/db/data.
+    #[arg(long, value_name = "DIR", value_parser = crate::plain_path)]
+    data_dir: Option<PathBuf>,
+    /// Run the database servers on this port. The default is 5432 or 3306.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1024..))]
+    port: Option<u16>,
+    /// Set the primary's lease. A longer one tolerates slower hosts and networks, and delays failover.
+    #[arg(long, value_name = "MS")]
+    lease_ms: Option<u64>,
+    /// Accept `regent join` on this port.
+    #[arg(long, value_name = "PORT", default_value_t = 7002, value_parser = clap::value_parser!(u16).range(1024..))]
+    join_port: u16,
+    /// Let the join token expire after this time.
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = crate::duration)]
+    token_ttl: Duration,
+    #[command(flatten)]
+    adoption: adopt::AdoptOptions,
+    #[command(flatten)]
+    options: Options,
+}
+
+fn cluster_name(text: &str) -> Result<String, &'static str> {
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    (is_plain && (1..=100).contains(&text.len())).then(|| text.to_owned()).ok_or("use 1 to 100 letters, digits and - _ .")
+}
+
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    crate::block_on(async {
+        let lock = host::lock()?;
+        let plan = match apply::progress()? {
+            Progress::Fresh => Some(plan(args)?),
+            Progress::Interrupted(plan) => Some(plan),
+            Progress::Configured => None,
+        };
+        let config =
+            plan.as_ref().map_or_else(|| Ok(Config::load(Path::new(CONFIG))?), |plan| config_text::parse(&plan.config))?;
+        let has_ca = plan.as_ref().map_or_else(|| Path::new(CA_DIR).join("ca.key").exists(), |plan| plan.id == FIRST);
+        let elsewhere = format!("this host is already in cluster {}: run `regent init` where {CA_DIR} exists", config.cluster);
+        ensure!(has_ca, Reason::AlreadyBootstrapped.tag(elsewhere));
+        require_unchanged(args, &config)?;
+        if args.options.dry_run {
+            println!("{}", plan::preview(plan.as_ref(), args.options.json));
+            return Ok(());
+        }
+        plan.as_ref().map_or_else(apply::require_running, |plan| bootstrap(args, plan, &config, &lock))?;
+        invite(args, &config, plan.is_some()).await
+    })
+}
+
+/// Inspects the host and runs all checks.
+fn plan(args: &Args) -> anyhow::Result<Plan> {
+    let installed = server::installed(args.options.server.as_deref())?;
+    let engine = args.engine.map_or_else(|| server::only_engine(&installed), Ok)?;
+    let mut instances = instance::find(engine)?;
+    let from = args.adoption.from.as_deref().map(Path::canonicalize).transpose().context("cannot use --from")?;
+    let old = plan::to_adopt(&instances, from.as_deref())?;
+    instances.retain(|one| !one.has_data && Some(&one.directory) != from.as_ref());
+    let version = old.as_ref().and_then(|old| Version::of(&fs::read_to_string(old.directory.join("PG_VERSION")).ok()?));
+    let server = server::choose(&installed, engine, version)?;
+    server.check()?;
+    let address = args.options.address.map_or_else(host::address, Ok)?;
+    let cache_mb = plan::cache_mb(engine, host::memory_mb(), args.options.cache_mb)?;
+    let settings = old.is_none().then(|| plan::server_settings(&server, cache_mb));
+    let template = config_text::template(&NewCluster {
+        name: args.cluster.as_deref().unwrap_or("main"),
+        engine,
+        data_dir: args.data_dir.as_deref().unwrap_or_else(|| Path::new(DATA_DIR)),
+        port: args.port,
+        lease_ms: args.lease_ms,
+        adopts: old.is_some(),
+    });
+    let machine = Machine { address, server: Some(server), cache_mb };
+    let mut plan = Plan { disable: instances, adopt: old, ..Plan::new(&template, FIRST, &machine, &[])? };
+    plan.files.extend(first_files(settings));
+    let _listeners = (apply::preflight(&plan)?, host::listen(address, args.join_port)?);
+    plan.adopt.iter().try_for_each(|old| adopt::rehearse(&plan, old, &args.adoption))?;
+    Ok(plan)
+}
+
+/// An adopted server brings its own accounts and `settings`.
+fn first_files(settings: Option<String>) -> Vec<File> {
+    let secret = |name, readers| File::new(format!("{ETC}/{name}"), readers, token::secret() + "\n");
+    let password = |name| secret(name, Readers::AgentAndArchiver);
+    let mut files = vec![secret("token", Readers::Agent), password("admin"), password("replication")];
+    if let Some(settings) = settings {
+        let settings = File::new(format!("{ETC}/server-settings.yaml"), Readers::AgentAndArchiver, settings);
+        files.extend([password("app"), password("superuser"), settings]);
+    }
+    files
+}
+
+/// A repeated command must not report success for a cluster that differs from the requested one.
+fn require_unchanged(args: &Args, config: &Config) -> anyhow::Result<()> {
+    let data_dir = config.database.as_ref().map(|database| &database.data_dir);
+    crate::require_unchanged(&[
+        ("--cluster", args.cluster.as_ref().is_none_or(|name| *name == config.cluster)),
+        ("--engine", args.engine.is_none_or(|engine| engine == config.engine)),
+        ("--port", args.port.is_none_or(|port| port == config.server_ports()[0])),
+        ("--data-dir", args.data_dir.is_none() || args.data_dir.as_ref() == data_dir),
+        ("--address", args.options.address.is_none_or(|address| address == config.listen.host)),
+    ])
+}
+
+fn bootstrap(args: &Args, plan: &Plan, config: &Config, lock: &fs::File) -> anyhow::Result<()> {
+    apply::prepare(plan)?;
+    if !host::has_entries(Path::new(CA_DIR)) {
+        // The rename keeps an interrupted command from leaving half a CA.
+        let stage = tempfile::tempdir_in("/var/lib/regent")?;
+        regent_certs::create(&stage.path().join("ca"), &config.cluster, &[(FIRST.0, config.listen.host.to_string())])?;
+        fs::rename(stage.path().join("ca"), CA_DIR)?;
+    }
+    apply::certificates(FIRST)?.iter().try_for_each(apply::write)?;
+    plan.adopt.iter().try_for_each(|old| adopt::run(plan, old, &args.adoption, lock))?;
+    apply::start(plan)?;
+    apply::finish()
+}
+
+async fn invite(args: &Args, config: &Config, changed: bool) -> anyhow::Result<()> {
+    let view = cluster::wait_until_ready(config, args.options.timeout).await?;
+    let address = SocketAddr::new(config.listen.host, args.join_port);
+    let token = join_service::start(address, args.token_ttl).await?;
+    let quote = if address.is_ipv6() { "'" } else { "" };
+    let command = format!("regent join {quote}{address}{quote} --token {}", token.reveal());
+    if args.options.json {
+        let mut outcome = plan::outcome(config, changed);
+        outcome["join_command"] = json!(command);
+        outcome["join_address"] = json!(address);
+        outcome["token"] = json!(token.reveal());
+        outcome["expires"] = json!(token.expires);
+        println!("{outcome}");
+        return Ok(());
+    }
+    println!("{}", cluster::summary(config, &view));
+    println!("Clients connect to port {} of any member.", config.listen.read_write);
+    if let Some(app) = config.database.as_ref().and_then(|database| database.application.as_ref()) {
+        println!("The password of the user {} is in {}.", app.user, app.password_file.display());
+    }
+    println!("\nRun this on each other host before {}. Add --witness on a host without a database.\n\n{command}", token.expires);
+    Ok(())
+}

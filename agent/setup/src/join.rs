@@ -1,0 +1,172 @@
+//! `regent join`: adds this host to a cluster, as a replica or a witness.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use regent_core::Reason;
+use regent_core::versions::Version;
+use regent_node::config::Config;
+use tokio::time::{Instant, sleep};
+
+use crate::apply::{self, Progress};
+use crate::config_text::{self, Machine};
+use crate::instance::{self, Instance};
+use crate::plan::{self, Plan};
+use crate::protocol::{self, Call, Candidate, Client, Description, Grant};
+use crate::token::{self, Token};
+use crate::{CLIENT_RULES, CONFIG, ETC, Options, TLS_DIR, cluster, host, server};
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Contact the join service at this address, as printed by `regent init`.
+    #[arg(value_name = "HOST:PORT", value_parser = host_and_port)]
+    service: String,
+    /// Use this join token. Other users of this host can read a command line, but not the variable.
+    #[arg(long, env = "REGENT_JOIN_TOKEN", hide_env_values = true, required_unless_present = "token_file")]
+    token: Option<String>,
+    /// Read the join token from this file instead.
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Only vote. A witness needs no database server.
+    #[arg(long, conflicts_with_all = ["server", "cache_mb"])]
+    witness: bool,
+    #[command(flatten)]
+    options: Options,
+}
+
+fn host_and_port(text: &str) -> Result<String, &'static str> {
+    let port = text.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+    port.map(|_| text.to_owned()).ok_or("add the port, as in 10.0.0.1:7002")
+}
+
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let from_file = args.token_file.as_ref().map(apply::read).transpose()?;
+    let token = Token::parse(from_file.as_deref().or(args.token.as_deref()).unwrap_or_default())?;
+    let _lock = host::lock()?;
+    crate::block_on(Box::pin(join(args, &token)))
+}
+
+async fn join(args: &Args, token: &Token) -> anyhow::Result<()> {
+    let ca_path = Path::new(TLS_DIR).join("ca.pem");
+    let mut pending = match apply::progress()? {
+        Progress::Fresh => Some(negotiate(args, token).await?),
+        Progress::Interrupted(plan) => {
+            let ca =
+                plan.files.iter().find(|file| file.path == ca_path).context("`regent init` was interrupted here: repeat it")?;
+            require_unchanged(args, token, &config_text::parse(&plan.config)?, &ca.text)?;
+            Some(plan)
+        }
+        Progress::Configured => {
+            require_unchanged(args, token, &Config::load(Path::new(CONFIG))?, &apply::read(&ca_path)?)?;
+            apply::require_running()?;
+            None
+        }
+    };
+    if args.options.dry_run {
+        println!("{}", plan::preview(pending.as_ref(), args.options.json));
+        return Ok(());
+    }
+    if let Some(plan) = &mut pending {
+        if !enter(plan, args.options.timeout).await? {
+            eprintln!("Another host has joined since this one got the ID {}. Requesting a new ID.", plan.id);
+            *plan = negotiate(args, token).await?;
+            ensure!(enter(plan, args.options.timeout).await?, "another host has joined first: repeat this command");
+        }
+        apply::finish()?;
+    }
+    let config = Config::load(Path::new(CONFIG))?;
+    let view = cluster::wait_until_ready(&config, args.options.timeout).await?;
+    warn_of_client_rules(&config);
+    if args.options.json {
+        println!("{}", plan::outcome(&config, pending.is_some()));
+    } else {
+        println!("{}", cluster::summary(&config, &view));
+    }
+    Ok(())
+}
+
+fn require_unchanged(args: &Args, token: &Token, config: &Config, ca: &str) -> anyhow::Result<()> {
+    crate::require_unchanged(&[
+        ("the token's CA", regent_certs::cas(ca)?.iter().any(|ca| token::sha256(&ca.certificate) == token.pin)),
+        ("the choice of --witness", args.witness == config.witness),
+        ("--address", args.options.address.is_none_or(|address| address == config.listen.host)),
+    ])
+}
+
+/// Runs all checks on both hosts. Unless this is a dry run, it then obtains the member's ID and secrets.
+async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
+    let client = Client::open(&args.service, token).await?;
+    let cluster: Description = client.call(Call::Describe).await?;
+    let candidate = Candidate { address: args.options.address.unwrap_or(client.local), witness: args.witness };
+    let (machine, disable) = inspect(&args.options, candidate, &cluster)?;
+    let draft = Plan { disable, ..Plan::new(&cluster.config, cluster.next_id, &machine, &cluster.members)? };
+    for file in config_text::named_files(&draft.config)? {
+        ensure!(file.starts_with(ETC) || file.exists(), "the configuration names {}: copy it to this host", file.display());
+    }
+    let _listeners = apply::preflight(&draft)?;
+    protocol::require_open("this host", &cluster.endpoints).await?;
+    client.call::<()>(Call::Probe(candidate)).await?;
+    if args.options.dry_run {
+        return Ok(draft);
+    }
+    let deadline = Instant::now() + args.options.timeout;
+    while Instant::now() < deadline {
+        if let Some(Grant { id, members, files }) = client.call(Call::Admit(candidate)).await? {
+            let mut plan = Plan { disable: draft.disable, ..Plan::new(&cluster.config, id, &machine, &members)? };
+            plan.files.extend(files);
+            return Ok(plan);
+        }
+        sleep(Duration::from_millis(500)).await;
+    }
+    bail!(Reason::OperationPending.tag("another host is still joining: repeat this command in a minute"))
+}
+
+/// Also returns the empty instances.
+fn inspect(options: &Options, candidate: Candidate, cluster: &Description) -> anyhow::Result<(Machine, Vec<Instance>)> {
+    let (address, engine) = (candidate.address, config_text::parse(&cluster.config)?.engine);
+    ensure!(!address.is_loopback(), "other hosts cannot reach {address}: specify another --address");
+    if candidate.witness {
+        return Ok((Machine { address, server: None, cache_mb: 0 }, Vec::new()));
+    }
+    let server = server::choose(&server::installed(options.server.as_deref())?, engine, Version::of(&cluster.server_version))?;
+    server.check()?;
+    let instances = instance::find(engine)?;
+    if let Some(old) = instances.iter().find(|old| old.has_data) {
+        bail!(Reason::DataDirectoryNotEmpty.tag(format!(
+            "{} holds data, but a new member clones the cluster: disable that server and move the directory elsewhere, or adopt \
+             it into a new cluster with `regent init`",
+            old.directory.display()
+        )));
+    }
+    let cache_mb = plan::cache_mb(engine, host::memory_mb(), options.cache_mb)?;
+    Ok((Machine { address, server: Some(server), cache_mb }, instances))
+}
+
+/// Starts the member. Returns false, with the services stopped, if the cluster has skipped its ID.
+async fn enter(plan: &Plan, limit: Duration) -> anyhow::Result<bool> {
+    apply::prepare(plan)?;
+    apply::start(plan)?;
+    let config = config_text::parse(&plan.config)?;
+    let view =
+        cluster::wait(&config, limit, |view| (view.next_id <= plan.id).then(|| "it is not admitted yet".to_owned())).await?;
+    let is_member = view.members.iter().any(|member| member.id == plan.id);
+    if !is_member {
+        apply::systemctl(&["disable", "--now"], plan)?;
+    }
+    Ok(is_member)
+}
+
+/// An adoption extends address-specific rules to the first member's router only. Widening them is the operator's decision.
+fn warn_of_client_rules(config: &Config) {
+    let rules = apply::read(CLIENT_RULES).unwrap_or_default();
+    let has_rule = |address| rules.contains(&format!(" {address}/"));
+    let first = config.members.first().and_then(|first| first.peer.parse::<std::net::SocketAddr>().ok());
+    if let Some(first) = first.map(|first| first.ip()).filter(|first| has_rule(*first) && !has_rule(config.listen.host)) {
+        eprintln!(
+            "warning: {CLIENT_RULES} may reject clients of this host's router. On all members, repeat its lines for {first} \
+             with {}.",
+            config.listen.host
+        );
+    }
+}

@@ -1,0 +1,189 @@
+//! The join service: a transient systemd unit that hands out certificates and passwords until the token expires.
+//!
+//! It is not part of the agent, which must not read the CA's key.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures_util::{StreamExt as _, stream};
+use jiff::Timestamp;
+use regent_certs::{Holder, PeerName};
+use regent_core::view::{ClusterView, MemberView};
+use regent_core::{MemberId, Reason};
+use regent_node::config::Config;
+use serde_json::{Value, json};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+use crate::config_text::{self, Peer};
+use crate::plan::{self, File, Readers};
+use crate::protocol::{self, Call, Candidate, Description, Grant, Hello, Request};
+use crate::token::{self, RENEW, Token};
+use crate::{CA_DIR, CONFIG, CTL_CONFIG, ETC, apply, cluster, host};
+
+const UNIT: &str = "regent-join.service";
+const MAX_CONNECTIONS: usize = 64;
+/// How long other hosts wait for one that has its ID, but has not started its agent.
+const TURN: Duration = Duration::from_secs(60);
+
+// `start` passes these.
+#[derive(clap::Args)]
+pub struct Args {
+    listen: SocketAddr,
+    secret_sha256: String,
+    expires: Timestamp,
+}
+
+/// Starts the service with a new token, which replaces the previous one.
+pub(crate) async fn start(listen: SocketAddr, lifetime: Duration) -> anyhow::Result<Token> {
+    let pin = token::sha256(&regent_certs::cas(&apply::read(format!("{CA_DIR}/ca.pem"))?)?[0].certificate);
+    if host::has_unit(UNIT) {
+        host::run("systemctl", &["stop", UNIT])?;
+    }
+    host::listen(listen.ip(), listen.port())?;
+    let expires = Timestamp::from_second(Timestamp::now().as_second() + 1)? + lifetime;
+    let token = Token { secret: token::secret(), expires, pin };
+    let unit = [
+        &format!("--unit={UNIT}"),
+        "--description=Regent: join service",
+        "--collect",
+        "--property=CapabilityBoundingSet=CAP_CHOWN",
+        "--property=SupplementaryGroups=regent regent-archive",
+        "--property=NoNewPrivileges=yes",
+        "--property=ProtectSystem=strict",
+        "--property=ProtectHome=yes",
+        &format!("--property=ReadWritePaths={CA_DIR} {ETC}"),
+    ];
+    let command = ["/usr/bin/regent", "join-service", &listen.to_string(), &token::sha256(&token.secret), &expires.to_string()];
+    host::run("systemd-run", &[&unit[..], &command].concat())?;
+    let is_up = protocol::closed(&[listen.to_string()]).await.is_empty();
+    ensure!(is_up, "the join service does not answer on {listen}: read `journalctl -u {UNIT}`");
+    Ok(token)
+}
+
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    crate::block_on(async {
+        let name =
+            PeerName { cluster: Config::load_alone(Path::new(CONFIG))?.cluster, holder: Holder::Member(protocol::SERVICE) };
+        let issued = regent_certs::issue(&Path::new(CA_DIR).join("ca.pem"), &Path::new(CA_DIR).join("ca.key"), &name)?;
+        let tls = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(issued.chain, issued.key)?;
+        let (acceptor, listener) = (TlsAcceptor::from(Arc::new(tls)), TcpListener::bind(args.listen).await?);
+        let connections = stream::poll_fn(|context| listener.poll_accept(context).map(Some));
+        let serving = connections.for_each_concurrent(MAX_CONNECTIONS, async |accepted| {
+            if let Ok((stream, _)) = accepted {
+                // The client reports a broken connection.
+                let _result = timeout(protocol::EXCHANGE, serve(args, &acceptor, stream)).await;
+            }
+        });
+        let _expired = timeout(Timestamp::now().duration_until(args.expires).try_into()?, serving).await;
+        Ok(())
+    })
+}
+
+async fn serve(args: &Args, acceptor: &TlsAcceptor, stream: TcpStream) -> anyhow::Result<()> {
+    let client = stream.peer_addr()?.ip();
+    let mut stream = timeout(protocol::CONNECT, acceptor.accept(stream)).await??;
+    let request = timeout(protocol::CONNECT, protocol::receive(&mut stream, 4096)).await??;
+    let reply = answer(args, request).await.map_err(|error| format!("{error:#}"));
+    protocol::send(&mut stream, &reply.inspect_err(|why| eprintln!("Refused {client}: {why}"))).await
+}
+
+async fn answer(args: &Args, request: Request) -> anyhow::Result<Value> {
+    let Request::Call { secret, call } = request else {
+        return Ok(json!(Hello { version: protocol::VERSION.to_owned(), ca: apply::read(format!("{CA_DIR}/ca.pem"))? }));
+    };
+    // The time that it takes to compare hashes reveals nothing about the secret.
+    let is_valid = token::sha256(secret) == args.secret_sha256 && Timestamp::now() < args.expires;
+    ensure!(is_valid, Reason::AccessDenied.tag(format!("the join token is wrong, or a newer one has replaced it: {RENEW}")));
+    let config = Config::load_alone(Path::new(CONFIG))?;
+    // The Raft leader moves when the third member joins.
+    let view = cluster::wait(&config, protocol::EXCHANGE / 2, |view| server_version(view).is_none().then(|| view.status.clone()));
+    let view = view.await.ok().with_context(|| Reason::Unavailable.tag("the cluster has no primary: see `regentctl list`"))?;
+    Ok(match call {
+        Call::Describe => json!(describe(&view).await?),
+        Call::Probe(candidate) => {
+            let new = Peer::new(view.next_id, candidate.address, candidate.witness, &config);
+            let addresses: Vec<String> = [new.peer, new.api, new.database].into_iter().filter(|one| !one.is_empty()).collect();
+            protocol::require_open(&args.listen.ip().to_string(), &addresses).await?;
+            Value::Null
+        }
+        Call::Admit(candidate) => json!(admit(&config, &view, candidate)?),
+    })
+}
+
+fn server_version(view: &ClusterView) -> Option<String> {
+    let primary = view.members.iter().find(|member| Some(member.id) == view.primary)?;
+    (!primary.version.is_empty()).then(|| primary.version.clone())
+}
+
+fn members(view: &ClusterView) -> Vec<Peer> {
+    let peer = |member: &MemberView| Peer {
+        id: member.id,
+        name: member.name.clone(),
+        peer: member.peer_address.clone(),
+        api: member.api_address.clone(),
+        database: member.database_address.clone(),
+    };
+    view.members.iter().filter(|member| member.standing != "leaving" && !member.id.is_outside()).map(peer).collect()
+}
+
+async fn describe(view: &ClusterView) -> anyhow::Result<Description> {
+    let mut endpoints = Vec::new();
+    for member in &view.members {
+        endpoints.extend([member.peer_address.clone(), member.api_address.clone()]);
+        endpoints.extend((member.writable || member.in_sync_set).then(|| member.database_address.clone()));
+    }
+    let closed = protocol::closed(&endpoints).await;
+    endpoints.retain(|endpoint| !closed.contains(endpoint));
+    let server_version = server_version(view).unwrap_or_default();
+    Ok(Description { config: apply::read(CONFIG)?, server_version, members: members(view), next_id: view.next_id, endpoints })
+}
+
+/// Not `async`, so that two admissions never interleave.
+fn admit(config: &Config, view: &ClusterView, candidate: Candidate) -> anyhow::Result<Option<Grant>> {
+    let Some(id) = next_id(view.next_id, last_issued()) else { return Ok(None) };
+    let (text, others) = (apply::read(CONFIG)?, members(view));
+    let mut files = apply::shared_files(&config_text::without(&text, if candidate.witness { &["database"] } else { &[] }))?;
+    // If this host listed only itself, it would bootstrap a second cluster after losing its disk.
+    let all = plan::with_member(&others, Peer::new(id, candidate.address, candidate.witness, config));
+    apply::write(&File::new(CONFIG, Readers::AgentAndArchiver, config_text::with_members(&text, &all)?))?;
+    if let Ok(ctl) = apply::read(CTL_CONFIG) {
+        apply::write(&File::new(CTL_CONFIG, Readers::Agent, config_text::with_addresses(&ctl, &all)))?;
+    }
+    regent_certs::create(Path::new(CA_DIR), &config.cluster, &[(id.0, candidate.address.to_string())])?;
+    files.extend(apply::certificates(id)?);
+    eprintln!("Issued the certificate of {id} to {}", candidate.address);
+    Ok(Some(Grant { id, members: others, files }))
+}
+
+/// The highest ID that has a certificate, and that certificate's age.
+fn last_issued() -> Option<(MemberId, Duration)> {
+    let inspect = |path: &Path| {
+        let id = path.file_stem()?.to_str()?.strip_prefix('m')?.parse().ok()?;
+        Some((MemberId(id), path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or(TURN)))
+    };
+    host::paths(&format!("{CA_DIR}/m*.pem")).filter_map(|path| inspect(&path)).max()
+}
+
+/// The cluster admits IDs only in ascending order, so hosts take turns. No ID is issued twice.
+fn next_id(of_cluster: MemberId, last_issued: Option<(MemberId, Duration)>) -> Option<MemberId> {
+    match last_issued {
+        Some((pending, age)) if pending >= of_cluster => (age >= TURN).then_some(MemberId(pending.0 + 1)),
+        _ => Some(of_cluster),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_take_turns_and_an_abandoned_id_is_skipped() {
+        let next = |issued, age| next_id(MemberId(3), Some((MemberId(issued), age))).map(|id| id.0);
+        assert_eq!([next(2, Duration::ZERO), next(3, Duration::ZERO), next(3, TURN)], [Some(3), None, Some(4)]);
+    }
+}

@@ -1,0 +1,174 @@
+//! Decides what to write, stop and start on a host. No I/O.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail};
+use regent_core::{EngineKind, MemberId};
+use regent_node::config::Config;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::config_text::{self, Machine, Peer};
+use crate::instance::Instance;
+use crate::server::Server;
+use crate::{CONFIG, CTL_CONFIG, DATA_DIR, ETC, TLS_DIR};
+
+/// The group that may read a file. Only root may write.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Readers {
+    Agent,
+    AgentAndArchiver,
+    Everyone,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct File {
+    pub(crate) path: PathBuf,
+    pub(crate) readers: Readers,
+    pub(crate) text: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Plan {
+    pub(crate) id: MemberId,
+    /// The text of `regent.yaml`.
+    pub(crate) config: String,
+    pub(crate) files: Vec<File>,
+    /// Empty instances, which would compete for the database port.
+    pub(crate) disable: Vec<Instance>,
+    pub(crate) adopt: Option<Instance>,
+    pub(crate) units: Vec<String>,
+}
+
+impl File {
+    pub(crate) fn new(path: impl Into<PathBuf>, readers: Readers, text: impl Into<String>) -> Self {
+        Self { path: path.into(), readers, text: text.into() }
+    }
+}
+
+impl Plan {
+    /// The caller adds passwords and certificates. `others` are the existing members.
+    pub(crate) fn new(template: &str, id: MemberId, machine: &Machine, others: &[Peer]) -> anyhow::Result<Self> {
+        let like = config_text::parse(template)?;
+        let members = with_member(others, Peer::new(id, machine.address, machine.server.is_none(), &like));
+        let config = config_text::for_member(template, id, machine, &members)?;
+        let ctl = config_text::with_addresses(&format!("ca: {TLS_DIR}/ca.pem\ntoken_file: {ETC}/token\n"), &members);
+        let mut files = vec![File::new(CONFIG, Readers::AgentAndArchiver, &config), File::new(CTL_CONFIG, Readers::Agent, ctl)];
+        let mut units = vec!["regent-agent".to_owned()];
+        if let (Some(server), Some(database)) = (&machine.server, &like.database) {
+            files.extend(drop_ins(server, &database.data_dir)?);
+            units.insert(0, "regent-supervisor".to_owned());
+            units.extend(like.backup.is_some().then(|| "regent-archive".to_owned()));
+        }
+        Ok(Self { id, config, files, disable: Vec::new(), adopt: None, units })
+    }
+
+    pub(crate) fn steps(&self) -> Vec<String> {
+        let disable = |old: &Instance| {
+            Some(format!("Stop and disable {}. Its empty database stays in {}.", old.unit.as_ref()?, old.directory.display()))
+        };
+        let mut steps = vec![format!("Write the configuration, certificates and passwords of {} to {ETC}.", self.id)];
+        steps.extend(self.disable.iter().filter_map(disable));
+        steps.extend(self.adopt.iter().map(|old| format!("Stop the server on {} and adopt its data.", old.directory.display())));
+        steps.push(format!("Enable and start {}.", self.units.join(", ")));
+        steps
+    }
+}
+
+/// The output of a dry run. There is no plan if the host is set up.
+pub(crate) fn preview(plan: Option<&Plan>, json: bool) -> String {
+    let steps = plan.map(Plan::steps).unwrap_or_default();
+    match plan {
+        _ if json => json!({ "changed": false, "steps": steps, "config": plan.map(|plan| &plan.config) }).to_string(),
+        Some(plan) => format!("# {CONFIG}\n{}\n{}\nDry run: nothing was changed.", plan.config, steps.join("\n")),
+        None => "This host is already set up.\nDry run: nothing was changed.".to_owned(),
+    }
+}
+
+/// The JSON output that both commands share.
+pub(crate) fn outcome(config: &Config, changed: bool) -> Value {
+    json!({ "changed": changed, "cluster": config.cluster, "engine": config.engine, "member": config.member.name })
+}
+
+/// A reinstalled host replaces the member that had its address.
+pub(crate) fn with_member(others: &[Peer], new: Peer) -> Vec<Peer> {
+    let mut members: Vec<Peer> = others.iter().filter(|other| other.peer != new.peer).cloned().collect();
+    members.push(new);
+    members
+}
+
+fn drop_ins(server: &Server, data_dir: &Path) -> anyhow::Result<[File; 2]> {
+    let mut supervisor = format!("[Service]\nEnvironment=SERVER_USER={} SERVER={}\n", server.user(), server.binary.display());
+    if data_dir != Path::new(DATA_DIR) {
+        let data_dir = data_dir.to_string_lossy();
+        crate::plain_path(&data_dir).map_err(anyhow::Error::msg).context("database.data_dir")?;
+        supervisor += &format!(
+            "ExecStart=\nExecStart=/usr/bin/regent supervise --socket /run/regent/supervisor.sock --agent regent \
+             --user ${{SERVER_USER}} --data-dir {data_dir} --run-dir /run/regent/db -- ${{SERVER}}\n"
+        );
+    }
+    // Without its volume, the member would start on an empty directory.
+    supervisor += &format!("[Unit]\nRequiresMountsFor={}\n", data_dir.display());
+    let file = |unit, text| File::new(format!("/etc/systemd/system/{unit}.service.d/override.conf"), Readers::Everyone, text);
+    Ok([file("regent-supervisor", supervisor), file("regent-archive", format!("[Service]\nUser={}\n", server.user()))])
+}
+
+/// The instance that `regent init` adopts.
+pub(crate) fn to_adopt(instances: &[Instance], from: Option<&Path>) -> anyhow::Result<Option<Instance>> {
+    let chosen: Vec<&Instance> = instances.iter().filter(|one| from.map_or(one.has_data, |from| one.directory == from)).collect();
+    match (&chosen[..], from) {
+        ([], Some(from)) => bail!("no server runs on {}: start it, or correct --from", from.display()),
+        ([one, other, ..], _) => {
+            bail!("both {} and {} hold data: choose one with --from", one.directory.display(), other.directory.display())
+        }
+        _ => Ok(chosen.first().copied().cloned()),
+    }
+}
+
+/// Less than a pod's share, because the host also runs the servers that verify backups. MySQL rounds up to 128 MiB.
+pub(crate) fn cache_mb(engine: EngineKind, memory_mb: u64, given: Option<u64>) -> anyhow::Result<u64> {
+    let share = if engine == EngineKind::Postgres { memory_mb / 4 } else { memory_mb / 2 };
+    match given {
+        Some(given) if given >= memory_mb => bail!("this host has only {memory_mb} MiB of memory: lower --cache-mb"),
+        _ => Ok(given.unwrap_or_else(|| (share / 128).max(1) * 128)),
+    }
+}
+
+/// The first `server-settings.yaml`: a larger cache needs more log between checkpoints.
+pub(crate) fn server_settings(server: &Server, cache_mb: u64) -> String {
+    let redo = (cache_mb / 8).clamp(128, 2048);
+    match server.engine {
+        EngineKind::Postgres => format!("max_wal_size: \"{}MB\"\n", (cache_mb / 2).clamp(1024, 8192)),
+        EngineKind::Mysql if server.version >= regent_core::versions::Version(8, 0, 30) => {
+            format!("innodb_redo_log_capacity: \"{}\"\n", redo << 20)
+        }
+        _ => format!("innodb_log_file_size: \"{}\"\n", redo << 20),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_instance_with_data_is_adopted_and_two_need_a_choice() {
+        let all = [("/empty", false), ("/a", true), ("/b", true)].map(|(directory, has_data)| Instance {
+            directory: directory.into(),
+            has_data,
+            is_running: true,
+            unit: None,
+        });
+        let adopted = |count, from: Option<&str>| to_adopt(&all[..count], from.map(Path::new)).map(|one| Some(one?.directory));
+        assert_eq!(adopted(1, None).unwrap(), None);
+        assert_eq!(adopted(2, None).unwrap(), Some("/a".into()));
+        assert_eq!(adopted(3, Some("/b")).unwrap(), Some("/b".into()));
+        assert!(adopted(3, None).is_err() && adopted(3, Some("/c")).is_err());
+    }
+
+    #[test]
+    fn the_cache_follows_the_memory() {
+        assert_eq!([400, 15_900].map(|memory| cache_mb(EngineKind::Postgres, memory, None).unwrap()), [128, 3968]);
+        assert_eq!(cache_mb(EngineKind::Mysql, 15_900, None).unwrap(), 7936);
+        assert!(cache_mb(EngineKind::Mysql, 2048, Some(4096)).is_err());
+    }
+}
