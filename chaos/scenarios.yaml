@@ -195,10 +195,27 @@ rows:
     needs: [root, micromamba]
     seconds: 240
     run: chaos/data/run.sh $ENGINE test_partial.py
+  - name: data/incremental
+    needs: [root]
+    seconds: 200
+    run: chaos/data/run.sh $ENGINE test_incremental.py
+  - name: data/backup-bench
+    needs: [root]
+    seconds: 180
+    run: SIZES_MB=500 benches/backup/run.sh $ENGINE
   - name: data/physical
     needs: [root, micromamba]
     seconds: 300
     run: chaos/data/run.sh $ENGINE test_physical.py
+  - name: data/backup-host
+    needs: [root, micromamba]
+    seconds: 240
+    run: chaos/data/run.sh $ENGINE test_backup_host.py
+  - name: data/streamed
+    engines: [postgres, mariadb]
+    needs: [root]
+    seconds: 360
+    run: chaos/data/run.sh $ENGINE test_streamed.py
   - name: data/migration
     needs: [root, micromamba]
     seconds: 270
@@ -219,6 +236,10 @@ rows:
     needs: [root, micromamba]
     seconds: 480
     run: chaos/data/run.sh $ENGINE test_released.py
+  - name: doctor
+    needs: [root, micromamba]
+    seconds: 240
+    run: chaos/data/run.sh $ENGINE test_doctor.py
 
   # Migration and change data capture
   - name: adopt
@@ -339,6 +360,18 @@ rows:
     needs: [nodes, micromamba]
     seconds: 480
     run: chaos/console/prepare.sh && chaos/pods/run.sh test_console.py -k 'not life' --engine $ENGINE
+  - name: kube-witness/faults
+    needs: [nodes, micromamba]
+    seconds: 720
+    run: chaos/pods/run.sh test_witness.py -k 'not life' --engine $ENGINE
+  - name: kube-witness/life
+    needs: [nodes, micromamba]
+    seconds: 600
+    run: chaos/pods/run.sh test_witness.py -k life --engine $ENGINE
+  - name: kube-gitops
+    needs: [nodes, micromamba]
+    seconds: 600
+    run: chaos/pods/run.sh test_gitops.py --engine $ENGINE
   - name: kube-disposal
     needs: [nodes, micromamba]
     seconds: 300

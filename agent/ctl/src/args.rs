@@ -74,6 +74,9 @@ pub(crate) enum Command {
     },
     /// List promotions and aborted switchovers with their reasons, oldest first.
     History,
+    /// Check quorum, ports, clocks, disks, versions, certificates and backups, and give a remedy for each problem.
+    #[command(after_help = crate::doctor::HELP)]
+    Doctor(crate::doctor::DoctorArgs),
     /// Refresh the member list until you press q or Ctrl-C. Without a terminal, print one line per change.
     Watch {
         /// Refresh at this interval.

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use regent_client::Method;
+use regent_core::Reason;
 use regent_core::backup::{BackupStatus, maker};
+use regent_core::message::ServerStatus;
 use regent_core::view::{ClusterView, MemberView};
 use serde_json::{Value, json};
 
@@ -43,10 +45,26 @@ pub(crate) async fn run(client: &Client, command: &BackupCommand, output: Output
                 None => maker(&view).and_then(|id| view.members.iter().find(|member| member.id == id)),
             };
             let by = by.ok_or_else(|| Failure::Refused("no member can take a backup".to_owned()))?;
-            let answer: Value = client.to(&[&by.api_address]).change(Method::POST, "/backups", &json!({})).await?;
+            let witnesses = view.members.iter().filter(|other| member.is_none() && other.server == ServerStatus::Witness);
+            let (by, answer) = start(client, by, witnesses).await?;
             crate::print(output, &answer, || {
                 format!("{} is taking a backup: `regentctl backup list` shows it when it is complete", by.name)
             })
+        }
+    }
+}
+
+/// Asks `first` for a base backup. If the cluster has a backup host, that is the one of the `witnesses` that accepts.
+async fn start<'v>(
+    client: &Client,
+    first: &'v MemberView,
+    mut witnesses: impl Iterator<Item = &'v MemberView>,
+) -> Result<(&'v MemberView, Value), Failure> {
+    let mut by = first;
+    loop {
+        match client.to(&[&by.api_address]).change(Method::POST, "/backups", &json!({})).await {
+            Err(refusal) if Reason::WrongMember.is_in(&refusal.to_string()) => by = witnesses.next().ok_or(refusal)?,
+            answer => return Ok((by, answer?)),
         }
     }
 }
@@ -119,7 +137,7 @@ fn window(status: &BackupStatus) -> String {
 }
 
 /// `4 s`, `12 min`, `5 h`, `3 days`.
-fn age(age: SignedDuration) -> String {
+pub(crate) fn age(age: SignedDuration) -> String {
     match age.as_secs().max(0) {
         seconds @ 0..=119 => format!("{seconds} s"),
         seconds @ 120..=7199 => format!("{} min", seconds / 60),

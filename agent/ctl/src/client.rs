@@ -3,7 +3,7 @@
 //! A request that only reads is tried at every address. A change is tried at the next one only when it was certainly not
 //! taken: no connection, or a plain 503. After it was sent, silence means that its outcome is unknown.
 
-use regent_client::{Error, Method, Request, StatusCode};
+use regent_client::{Error, Method, Reply, Request, StatusCode};
 use regent_core::replies::ErrorReply;
 use regent_core::view::ClusterView;
 use rustls::pki_types::ServerName;
@@ -86,9 +86,37 @@ impl Client {
         let there = self.to(&[member]);
         let address =
             there.connection.addresses.first().ok_or_else(|| Failure::Usage(format!("'{member}' is not an API address")))?;
-        there.ask_by_any_token(address, method, path, body).await.map_err(|failure| match failure {
+        there.ask_by_any_token(address, method, path, body).await.and_then(decode).map_err(|failure| match failure {
             RequestFailure::Sent(why) if body.is_some() => Failure::Unknown(format!("{member}: {why}: the outcome is unknown")),
             RequestFailure::Sent(why) | RequestFailure::NotSent(why) => Failure::Unreachable(format!("{member}: {why}")),
+            RequestFailure::Refused(why) => Failure::Denied(why),
+        })
+    }
+
+    /// The `host:port` of each member that this client was given.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.connection.addresses.iter().map(|address| address.authority.clone()).collect()
+    }
+
+    /// Whether requests go through `kubectl`.
+    pub(crate) fn is_tunneled(&self) -> bool {
+        self.connection.tunnels.is_some()
+    }
+
+    /// The limit of one request.
+    pub(crate) fn timeout(&self) -> std::time::Duration {
+        self.connection.timeout
+    }
+
+    /// Reads from one member, and returns its reply with any status and body.
+    pub(crate) async fn get_raw(&self, member: &str, path: &str) -> Result<Reply, Failure> {
+        // An address that the user gave keeps its scheme.
+        let given = self.connection.addresses.iter().find(|address| address.authority == member);
+        let there = self.to(&[member]);
+        let address = given.or_else(|| there.connection.addresses.first());
+        let address = address.ok_or_else(|| Failure::Usage(format!("'{member}' is not an API address")))?;
+        there.ask_by_any_token(address, &Method::GET, path, None).await.map_err(|failure| match failure {
+            RequestFailure::Sent(why) | RequestFailure::NotSent(why) => Failure::Unreachable(why),
             RequestFailure::Refused(why) => Failure::Denied(why),
         })
     }
@@ -114,7 +142,7 @@ impl Client {
     async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
         let mut failures = Vec::new();
         for address in &self.connection.addresses {
-            match self.ask_by_any_token(address, &method, path, body).await {
+            match self.ask_by_any_token(address, &method, path, body).await.and_then(decode) {
                 Ok((StatusCode::SERVICE_UNAVAILABLE, value)) => {
                     failures.push(format!("{}: {}", address.authority, message(&value, StatusCode::SERVICE_UNAVAILABLE)));
                 }
@@ -140,7 +168,7 @@ impl Client {
         method: &Method,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<(StatusCode, Value), RequestFailure> {
+    ) -> Result<Reply, RequestFailure> {
         let needs_token = body.is_some() || self.authenticates_reads;
         let known = match &self.connection.tunnels {
             Some(tunnels) if needs_token && self.connection.tokens.is_empty() => {
@@ -151,7 +179,7 @@ impl Client {
         let mut tokens = known.iter().filter(|_| needs_token);
         let mut answer = self.ask(address, method, path, body, tokens.next()).await;
         for token in tokens {
-            if !matches!(answer, Ok((StatusCode::UNAUTHORIZED, _))) {
+            if !matches!(answer, Ok(Reply { status: StatusCode::UNAUTHORIZED, .. })) {
                 break;
             }
             answer = self.ask(address, method, path, body, Some(token)).await;
@@ -166,7 +194,7 @@ impl Client {
         path: &str,
         body: Option<&Value>,
         token: Option<&String>,
-    ) -> Result<(StatusCode, Value), RequestFailure> {
+    ) -> Result<Reply, RequestFailure> {
         let limit = self.connection.timeout;
         let way = match &self.connection.tunnels {
             // A login that `kubectl` does first has its own time.
@@ -180,11 +208,7 @@ impl Client {
         };
         let request = Request { method: method.clone(), path, token: token.map(String::as_str), body };
         let sent = timeout(limit, stream.send(&address.authority, request)).await;
-        let reply =
-            sent.map_err(|_| RequestFailure::Sent(format!("no answer within {limit:?}")))?.map_err(|error| silence(&error))?;
-        let value =
-            reply.json().map_err(|_| RequestFailure::Sent("the response is not JSON: is this a Regent API port?".to_owned()))?;
-        Ok((reply.status, value))
+        sent.map_err(|_| RequestFailure::Sent(format!("no answer within {limit:?}")))?.map_err(|error| silence(&error))
     }
 
     async fn connect(&self, address: &Address, way: &str) -> Result<regent_client::Connection, String> {
@@ -196,6 +220,12 @@ impl Client {
         }
         regent_client::Connection::open(way, tls).await.map_err(|error| error.to_string())
     }
+}
+
+fn decode(reply: Reply) -> Result<(StatusCode, Value), RequestFailure> {
+    let value =
+        reply.json().map_err(|_| RequestFailure::Sent("the response is not JSON: is this a Regent API port?".to_owned()))?;
+    Ok((reply.status, value))
 }
 
 fn silence(error: &Error) -> RequestFailure {

@@ -23,6 +23,9 @@ pub(crate) enum Failure {
     /// The request was sent, its outcome is unknown.
     #[error("{0}")]
     Unknown(String),
+    /// `doctor` ran and found problems.
+    #[error("{summary}")]
+    Findings { code: u8, summary: String },
 }
 
 // === impl Failure ===
@@ -37,6 +40,7 @@ impl Failure {
             Self::Unreachable(message) => (Reason::Unavailable, message),
             Self::Denied(message) => (Reason::AccessDenied, message),
             Self::Unknown(message) => (Reason::OutcomeUnknown, message),
+            Self::Findings { summary, .. } => return summary.clone(),
         };
         if Reason::of(message).is_some() { message.clone() } else { reason.tag(message) }
     }
@@ -49,6 +53,7 @@ impl Failure {
             Self::Unreachable(_) => 3,
             Self::Denied(_) => 4,
             Self::Unknown(_) => 5,
+            Self::Findings { code, .. } => *code,
         }
     }
 }

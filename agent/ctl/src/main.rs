@@ -15,6 +15,7 @@ mod client;
 mod connection;
 mod console;
 mod database_ca;
+mod doctor;
 mod failure;
 mod journal;
 mod member;
@@ -54,6 +55,11 @@ fn main() -> ExitCode {
     if let Command::Completion { shell } = args.command {
         clap_complete::generate(shell, &mut Args::command(), "regentctl", &mut std::io::stdout());
         return ExitCode::SUCCESS;
+    }
+    if let Command::Manpages { directory } = &args.command {
+        let Err(error) = clap_mangen::generate_to(Args::command(), directory) else { return ExitCode::SUCCESS };
+        eprintln!("regentctl: cannot write the man pages to {}: {error}", directory.display());
+        return ExitCode::FAILURE;
     }
     if let Command::Token { command } = &args.command {
         return token::run(command, args.output).map_or_else(|failure| report(&failure, None), |()| ExitCode::SUCCESS);
@@ -120,6 +126,7 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
             let view = client.cluster().await?;
             print(output, &view.history, || tables::history(&view))
         }
+        Command::Doctor(args) => doctor::run(&client, &args, output).await,
         Command::Watch { interval } => watch::watch(&client, interval, output).await,
         Command::Switchover(change) => change::switchover(&client, &change, output).await,
         Command::Failover { change, allow_data_loss } => change::failover(&client, &change, allow_data_loss, output).await,
@@ -146,7 +153,7 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
         Command::Report(args) => audit::report(&client, &args, output).await,
         Command::Notifications { command } => notifications::run(&client, command, output).await,
         Command::Console(args) => console::run(client, &args, output).await,
-        Command::Completion { .. } | Command::Token { .. } => Ok(()), // done before there was a client
+        Command::Completion { .. } | Command::Manpages { .. } | Command::Token { .. } => Ok(()), // done before there was a client
     }
 }
 

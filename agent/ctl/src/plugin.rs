@@ -58,7 +58,7 @@ fn command() -> Command {
 
 /// Each command that asks a cluster is told which one, first of all.
 fn with_database(command: Command) -> Command {
-    if matches!(command.get_name(), "completion" | "token") {
+    if matches!(command.get_name(), "completion" | "manpages" | "token") {
         return command;
     }
     let below: Vec<String> = command.get_subcommands().map(|one| one.get_name().to_owned()).collect();

@@ -58,7 +58,7 @@ impl Console {
             let status = match failure {
                 Failure::Usage(_) => StatusCode::BAD_REQUEST,
                 Failure::Denied(_) => StatusCode::UNAUTHORIZED,
-                Failure::Refused(_) | Failure::NotReady(_) => StatusCode::CONFLICT,
+                Failure::Refused(_) | Failure::NotReady(_) | Failure::Findings { .. } => StatusCode::CONFLICT,
                 Failure::Unreachable(_) => StatusCode::SERVICE_UNAVAILABLE,
                 Failure::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,
             };

@@ -1,0 +1,94 @@
+//! Turns facts into findings, without I/O or a clock. A check that lacks a fact returns it as an error, which becomes `unknown`.
+
+mod availability;
+mod backups;
+mod hosts;
+#[cfg(test)]
+mod tests;
+
+use regent_core::Reason;
+use regent_core::message::ServerStatus;
+use regent_core::view::{ClusterView, MemberView};
+
+use super::facts::{Fact, Facts, Missing};
+use super::report::{Finding, Report, Status, Verdict, failed, not_checked};
+
+type Verdicts = Fact<Vec<Verdict>>;
+
+enum Check {
+    Cluster(fn(&Facts, &ClusterView) -> Verdicts),
+    EachMember(fn(&Facts, &MemberView) -> Verdicts),
+}
+
+const CHECKS: [(&str, Check); 13] = [
+    ("primary", Check::Cluster(availability::primary)),
+    ("quorum", Check::Cluster(availability::quorum)),
+    ("failover", Check::Cluster(availability::failover)),
+    ("members", Check::EachMember(availability::member)),
+    ("ports", Check::EachMember(hosts::ports)),
+    ("clocks", Check::EachMember(hosts::clock)),
+    ("clocks", Check::Cluster(hosts::local_clock)),
+    ("disks", Check::EachMember(hosts::disk)),
+    ("versions", Check::EachMember(hosts::version)),
+    ("versions", Check::Cluster(hosts::mixed_versions)),
+    ("certificates", Check::EachMember(hosts::certificate)),
+    ("backups", Check::Cluster(backups::repository)),
+    ("backups", Check::EachMember(backups::archiver)),
+];
+
+const START_AGENT: &str = "On its host, read `journalctl -u regent-agent` and start the agent (Kubernetes: `kubectl describe pod`). \
+                           If it runs, check the address, the firewall and the certificates.";
+
+pub(super) fn run(facts: &Facts) -> Report {
+    let mut findings = Vec::new();
+    let mut add = |check, member: Option<&MemberView>, verdicts: Verdicts| {
+        let verdicts = verdicts.unwrap_or_else(|missing| vec![not_checked(&missing)]).into_iter();
+        findings.extend(verdicts.map(|verdict| Finding { check, member: member.map(|member| member.name.clone()), verdict }));
+    };
+    add("members", None, Ok(addresses(facts)));
+    for (name, check) in CHECKS {
+        match (&facts.cluster, check) {
+            (None, _) => add(name, None, Err(Missing::Unreachable("no agent responded".to_owned()))),
+            (Some(view), Check::Cluster(check)) => add(name, None, check(facts, view)),
+            (Some(_), Check::EachMember(check)) => facts.members().for_each(|one| add(name, Some(one), check(facts, one))),
+        }
+    }
+    findings.dedup_by(|a, b| (a.check, &a.member, &a.verdict.message) == (b.check, &b.member, &b.verdict.message));
+    let status = findings.iter().map(|finding| finding.verdict.status).max().unwrap_or(Status::Unknown);
+    Report { cluster: facts.cluster.as_ref().map(|view| view.name.clone()), status, findings }
+}
+
+/// Problems at addresses that cannot be attributed to a member.
+fn addresses(facts: &Facts) -> Vec<Verdict> {
+    let problems = facts.agents.iter().filter_map(|agent| match &agent.cluster {
+        Err(why) if facts.cluster.is_none() => Some(failed(format!("no status from {}: {why}", agent.address), START_AGENT)),
+        Ok(view) if facts.is_foreign(agent) => Some(failed(
+            format!("{} belongs to another cluster: {} ({})", agent.address, view.name, view.cluster_id),
+            "Correct the address. If that host should be a member, keep clients away from it: it has separate data.",
+        )),
+        Ok(view) if view.cluster_id.is_empty() => Some(failed(
+            format!("{} has not joined a cluster: {}", agent.address, view.status),
+            "Start the other members, and check the peer ports and the certificates.",
+        )),
+        _ => None,
+    });
+    problems.collect()
+}
+
+/// The next step for the reason code in an agent's message.
+fn remedy_for(message: &str, default: &'static str) -> &'static str {
+    Reason::CATALOG.iter().find(|(reason, ..)| reason.is_in(message)).map_or(default, |(.., next_step)| next_step)
+}
+
+fn is_witness(member: &MemberView) -> bool {
+    member.server == ServerStatus::Witness
+}
+
+fn is_standby(view: &ClusterView) -> bool {
+    view.primary.is_some_and(|id| id.is_outside())
+}
+
+/// `12 min`, `3 days`.
+fn span(ms: u64) -> String {
+    crate::backup::age(jiff::SignedDuration::from_millis(i64::try_from(ms).unwrap_or(i64::MAX)))
+}

@@ -1,0 +1,149 @@
+//! Checks that the cluster accepts writes, and would do so after the loss of any one member.
+
+use regent_core::message::{Role, ServerStatus};
+use regent_core::settings::Durability;
+use regent_core::state::{Phase, SyncMode};
+use regent_core::view::{ClusterView, MemberView};
+use regent_core::{Reason, versions};
+
+use super::{START_AGENT, Verdicts, is_standby, is_witness, remedy_for, span};
+use crate::doctor::facts::{Fact, Facts, Missing};
+use crate::doctor::report::{Status, Verdict, failed, ok, skipped, unknown, warning};
+
+/// The threshold of the alert `RegentReplicationLag`.
+const LAG_MAX_MS: u64 = 30_000;
+const REPAIR: &str = "Repair the members that the `members` check names.";
+const LOOK_UP: &str = "Look up the message in docs/troubleshoot/members.md, and read the member's logs.";
+
+pub(super) fn primary(facts: &Facts, view: &ClusterView) -> Verdicts {
+    let writers = facts.members().filter(|member| facts.own(member).is_ok_and(|own| own.says_writable));
+    let writers: Vec<&str> = writers.map(|member| member.name.as_str()).collect();
+    let serving = facts.members().find(|member| Some(member.id) == view.primary && view.phase == Some(Phase::Serving));
+    Ok(vec![match serving {
+        _ if writers.len() > 1 => failed(
+            format!("several servers report that they are writable: {}", writers.join(", ")),
+            "Run doctor again, because a switchover can look like this. If it persists, stop the server that is not the primary.",
+        ),
+        _ if is_standby(view) => skipped(format!("this is a standby cluster: {}", view.status)),
+        Some(primary) if view.leader.is_some() && facts.own(primary)?.writable => ok(format!("{} accepts writes", primary.name)),
+        _ => failed(
+            format!("no writable primary: {}", view.status),
+            "See the section No primary in docs/troubleshoot/symptoms.md.",
+        ),
+    }])
+}
+
+pub(super) fn quorum(facts: &Facts, view: &ClusterView) -> Verdicts {
+    if view.leader.is_none() {
+        let remedy = "Start a majority of the agents, and open the peer port between them. If they are permanently lost, see \
+                      `regentctl recover --help`.";
+        return Ok(vec![failed("no quorum: the agents that responded know no Raft leader", remedy)]);
+    }
+    let voters: Vec<_> = facts.members().filter(|member| matches!(member.standing.as_str(), "" | "leaving")).collect();
+    let connected: Vec<_> = voters.iter().copied().filter(|member| is_connected(facts, member)).collect();
+    let (majority, count) = (voters.len() / 2 + 1, format!("{} of {} voters are connected", connected.len(), voters.len()));
+    let at_risk = format!("{count}: the loss of one stops all writes");
+    Ok(vec![if voters.len() < 3 {
+        warning(at_risk, "Add members or a witness until there are three: `regentctl member add-hint`.")
+    } else if connected.len() <= majority {
+        failed(at_risk, REPAIR)
+    } else {
+        confirm(facts, &connected, majority + 1)?;
+        ok(format!("{count}: the quorum survives the loss of one"))
+    }])
+}
+
+pub(super) fn failover(facts: &Facts, view: &ClusterView) -> Verdicts {
+    let replicas: Vec<_> = facts.members().filter(|member| !is_witness(member) && Some(member.id) != view.primary).collect();
+    Ok(vec![match view.sync.mode {
+        _ if is_standby(view) => skipped("a standby cluster is promoted only by `regentctl cutover`"),
+        _ if view.leader.is_none() => failed("no replica can be promoted without a quorum", REPAIR),
+        _ if replicas.is_empty() => warning("there is no replica to promote", "Add one: `regentctl member add-hint`."),
+        SyncMode::Degraded => failed("replication is degraded: commits wait for no replica, so none can be promoted", REPAIR),
+        _ if view.paused => warning("automatic failover is paused", "Run `regentctl resume` when the maintenance is over."),
+        _ => candidates(facts, view, replicas)?,
+    }])
+}
+
+fn candidates(facts: &Facts, view: &ClusterView, mut replicas: Vec<&MemberView>) -> Fact<Verdict> {
+    let (is_sync, acks) = (view.sync.mode == SyncMode::Sync, view.sync.required_acks as usize);
+    replicas.retain(|one| is_connected(facts, one) && is_working(one) && one.why_not.is_empty() && (one.in_sync_set || !is_sync));
+    // Among that many members of the sync set, one has every acknowledged write.
+    let needed = if is_sync { view.sync.members.len().saturating_sub(acks) + 1 } else { 1 };
+    if replicas.len() < needed {
+        return Ok(failed(format!("too few healthy replicas for a failover: {} of {needed}", replicas.len()), REPAIR));
+    }
+    confirm(facts, &replicas, needed)?;
+    // The estimate is the only sign in the API that a member's tags allow its promotion.
+    let Some(best) = replicas.iter().find(|member| member.estimated_failover_ms.is_some()) else {
+        if facts.members().any(|member| facts.is_older_release(member)) {
+            return Err(Missing::NotReported);
+        }
+        return Ok(failed("no healthy replica may be promoted", "Remove the tag `nofailover` from a replica."));
+    };
+    if let Some(at_risk) = quorum(facts, view)?.into_iter().find(|verdict| verdict.status > Status::Ok) {
+        return Ok(Verdict { message: format!("without the primary's vote, no quorum could promote {}", best.name), ..at_risk });
+    }
+    Ok(match facts.of(best, |agent| &agent.settings)?.durability {
+        Durability::Strict if replicas.len() <= acks => warning(
+            "durability is strict, so the loss of one database server blocks commits",
+            "Add a replica, or run `regentctl config set durability=sync`.",
+        ),
+        _ if is_sync => ok(format!("{} is in sync and can be promoted", best.name)),
+        _ => ok(format!("{} can be promoted, but asynchronous replication may lose the latest writes", best.name)),
+    })
+}
+
+pub(super) fn member(facts: &Facts, member: &MemberView) -> Verdicts {
+    let own = match facts.own(member) {
+        Ok(own) => own,
+        Err(why) => {
+            let message = format!("no status from {}: {why}", member.api_address);
+            return Ok(vec![match is_connected(facts, member) {
+                true => unknown(format!("{message}, but the Raft leader heard from it lately"), START_AGENT),
+                false => failed(message, START_AGENT),
+            }]);
+        }
+    };
+    let state = format!("role {}, server {}", own.role.as_str(), crate::tables::word(&own.server));
+    let verdict = if !is_connected(facts, member) {
+        failed("its agent runs, but reaches no Raft leader", "Start the other agents, and open the peer port in both directions.")
+    } else if !own.why_not.is_empty() {
+        failed(&own.why_not, remedy_for(&own.why_not, LOOK_UP))
+    } else if !is_working(own) {
+        failed(state, "Wait if it is starting or recloning. Otherwise read `journalctl -u regent-supervisor`.")
+    } else if !member.standing.is_empty() {
+        warning(format!("a membership change is unfinished: {}", member.standing), "Follow it with `regentctl member list`.")
+    } else if let Some(lag_ms) = own.lag_ms.filter(|ms| *ms > LAG_MAX_MS) {
+        warning(format!("replication lag is {}", span(lag_ms)), "Look for a slow disk or a long transaction on this replica.")
+    } else {
+        ok(own.role.as_str())
+    };
+    let warnings = own.warnings.iter().filter(|text| !has_own_check(facts, own, text));
+    Ok([verdict].into_iter().chain(warnings.map(|text| warning(text, remedy_for(text, LOOK_UP)))).collect())
+}
+
+/// These warnings have no reason code. If their wording changes, they are merely shown twice.
+fn has_own_check(facts: &Facts, member: &MemberView, warning: &str) -> bool {
+    let engine = facts.cluster.as_ref().and_then(|view| view.engine);
+    warning.starts_with(&format!("the certificate of {}, or its CA", member.id))
+        || engine.is_some_and(|engine| versions::judge(engine, &member.version).message == warning)
+}
+
+fn is_working(member: &MemberView) -> bool {
+    is_witness(member) || (member.server == ServerStatus::Running && matches!(member.role, Role::Primary | Role::Replica))
+}
+
+/// Whether the Raft leader hears from `member`, and the member does not say otherwise.
+fn is_connected(facts: &Facts, member: &MemberView) -> bool {
+    let mut views = facts.cluster.iter().chain(facts.of(member, |agent| &agent.cluster));
+    let has_reported = member.age_ms.is_some() || (member.leader && facts.own(member).is_ok());
+    views.all(|view| view.leader.is_some()) && has_reported && !Reason::MemberUnreachable.is_in(&member.why_not)
+}
+
+/// The Raft leader needs seconds to miss a member. So a good verdict needs replies from the members that it counts on.
+fn confirm(facts: &Facts, members: &[&MemberView], needed: usize) -> Fact<()> {
+    let silent: Vec<&str> = members.iter().filter(|one| facts.own(one).is_err()).map(|one| one.name.as_str()).collect();
+    let is_enough = members.len() - silent.len() >= needed;
+    is_enough.then_some(()).ok_or_else(|| Missing::Unreachable(format!("no status from {}", silent.join(", "))))
+}

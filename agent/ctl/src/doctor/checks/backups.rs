@@ -1,0 +1,83 @@
+//! Checks backups by the archivers' reports. The primary's covers the repository, and each member's covers its own work.
+
+use regent_core::backup::BackupStatus;
+use regent_core::view::{ClusterView, MemberView};
+
+use super::{Verdicts, is_standby, is_witness, remedy_for, span};
+use crate::doctor::facts::{Facts, Missing};
+use crate::doctor::report::{Verdict, failed, ok, skipped, unknown, warning};
+
+/// The threshold of the alert `RegentBackupBehind`.
+const BEHIND_MAX_MS: u64 = 300_000;
+/// An archiver reports once per `backup.interval_s`. The API does not show that setting, which is an hour at most.
+const SILENT_MS: u64 = 60_000;
+const STOPPED_MS: u64 = 3_600_000 + BEHIND_MAX_MS;
+const START: &str =
+    "Give every database member the same `backup` section, and start `regent-archive`: see docs/backup/backups.md.";
+const READ_LOG: &str = "Check `backup.store` and its credentials, and read the archiver's log (`journalctl -u regent-archive`).";
+const BACK_UP: &str = "Run `regentctl backup now`, and read the archiver's log for the cause.";
+
+pub(super) fn repository(facts: &Facts, view: &ClusterView) -> Verdicts {
+    let Some(primary) = facts.members().find(|member| Some(member.id) == view.primary) else {
+        return Ok(vec![match is_standby(view) {
+            true => skipped("this is a standby cluster: check the backups of its source"),
+            false => unknown("not checked: only the primary reports on the repository", "Run doctor again when there is one."),
+        }]);
+    };
+    let status = match facts.of(primary, |agent| &agent.backups) {
+        Err(Missing::NotReported) if is_configured(facts) => return Ok(vec![failed("the primary runs no archiver", START)]),
+        Err(Missing::NotReported) => return Ok(vec![warning("Regent takes no backups of this cluster", START)]),
+        status => status?,
+    };
+    let now_ms = facts.now_ms_of(primary);
+    Ok(vec![fault(status, now_ms).unwrap_or_else(|| recovery_window(status, now_ms))])
+}
+
+/// Replicas take the base backups, and must archive after a failover.
+pub(super) fn archiver(facts: &Facts, member: &MemberView) -> Verdicts {
+    if !is_configured(facts) || facts.cluster.as_ref().is_some_and(|view| view.primary == Some(member.id)) {
+        return Ok(Vec::new());
+    }
+    Ok(match facts.of(member, |agent| &agent.backups) {
+        Err(Missing::NotReported) if is_witness(member) => Vec::new(),
+        Err(Missing::NotReported) => vec![warning("it runs no archiver, so backups stop if it is promoted", START)],
+        status => fault(status?, facts.now_ms_of(member)).into_iter().collect(),
+    })
+}
+
+fn is_configured(facts: &Facts) -> bool {
+    facts.members().any(|member| facts.of(member, |agent| &agent.backups).is_ok())
+}
+
+fn fault(status: &BackupStatus, now_ms: u64) -> Option<Verdict> {
+    let silent_ms = now_ms.saturating_sub(status.at_ms);
+    let silent = format!("no report from the archiver for {}", span(silent_ms));
+    match silent_ms {
+        STOPPED_MS.. => Some(failed(silent, START)),
+        _ if !status.trouble.is_empty() => Some(failed(&status.trouble, remedy_for(&status.trouble, READ_LOG))),
+        SILENT_MS.. => Some(unknown(silent, "Start `regent-archive`, unless a long `backup.interval_s` explains the silence.")),
+        _ => None,
+    }
+}
+
+fn recovery_window(status: &BackupStatus, now_ms: u64) -> Verdict {
+    if !status.archives {
+        return unknown("not checked: the archiver has not read the repository yet", READ_LOG);
+    }
+    let Some((base, restorable_ms)) = status.newest().zip(status.restorable_ms) else {
+        return failed("nothing can be restored yet", "Wait for the first base backup, or run `regentctl backup now`.");
+    };
+    let (behind_ms, base_age) = (now_ms.saturating_sub(restorable_ms), span(now_ms.saturating_sub(base.at_ms)));
+    let message = format!("restorable up to {} ago, newest base backup {base_age} ago", span(behind_ms));
+    if behind_ms > BEHIND_MAX_MS {
+        warning(message, "Lower `backup.interval_s`, or read the archiver's log if uploads are slow.")
+    } else if status.gaps > 0 {
+        warning(format!("gaps in the recovery window: {}", status.gaps), "See `regentctl backup list` and the archiver's log.")
+    } else if status.made < status.planned {
+        warning(format!("only {} of {} scheduled base backups were taken", status.made, status.planned), BACK_UP)
+    } else if !status.bases.iter().any(|base| base.verified && base.founding.is_empty()) {
+        warning("no base backup is verified yet", "Wait for the verification, or read the archiver's log.")
+    } else {
+        ok(message)
+    }
+}

@@ -1,0 +1,102 @@
+//! Collects the facts from all members at once. It only reads, and each request has the client's timeout.
+
+use futures_util::future::join_all;
+use jiff::Timestamp;
+use regent_client::{Reply, StatusCode};
+use regent_core::view::{ClusterView, MemberView};
+use serde::de::DeserializeOwned;
+
+use super::facts::{Agent, ClockOffset, Fact, Facts, Missing, Port};
+use super::probe;
+use crate::client::{Client, answer};
+use crate::failure::Failure;
+
+pub(super) async fn facts(client: &Client) -> Facts {
+    let given = client.addresses();
+    let agents = ask_all(client, &given).await;
+    let mut facts = Facts { now_ms: now_ms(), cluster: best_view(&agents), agents, ports: None };
+
+    let unasked = facts.members().filter(|member| facts.agent(member).is_err() && !given.contains(&member.api_address));
+    let unasked: Vec<String> = unasked.map(|member| member.api_address.clone()).collect();
+    facts.agents.extend(ask_all(client, &unasked).await);
+    facts.cluster = best_view(&facts.agents);
+
+    if probe::IS_SUPPORTED && !client.is_tunneled() {
+        let probes = facts.members().flat_map(|member| ports(&facts, member)).map(async |port| Port {
+            error: probe::connect(&port.address, client.timeout()).await.err().map(|error| error.to_string()),
+            ..port
+        });
+        facts.ports = Some(join_all(probes).await);
+    }
+    facts
+}
+
+/// The first agent that has a cluster decides which one is meant. It may be cut off, so a view with a Raft leader is preferred.
+fn best_view(agents: &[Agent]) -> Option<ClusterView> {
+    let views = agents.iter().filter_map(|agent| agent.cluster.as_ref().ok());
+    let first = views.clone().min_by_key(|view| view.cluster_id.is_empty())?;
+    let same = views.filter(|view| view.cluster_id == first.cluster_id);
+    same.max_by_key(|view| (view.generation, view.epoch, view.leader.is_some())).cloned()
+}
+
+async fn ask_all(client: &Client, addresses: &[String]) -> Vec<Agent> {
+    // The first request opens the tunnel to a pod, which must not count as network delay when a clock is read.
+    let views = join_all(addresses.iter().map(|address| get(client, address, "/cluster"))).await;
+    join_all(addresses.iter().zip(views).map(|(address, view)| ask(client, address, view))).await
+}
+
+async fn ask(client: &Client, address: &str, cluster: Fact<Reply>) -> Agent {
+    let read = async |client: &Client, path: &str| match &cluster {
+        Ok(_) => get(client, address, path).await,
+        Err(missing) => Err(missing.clone()),
+    };
+    let (sent_ms, own, received_ms) = (now_ms(), read(client, "/patroni").await, now_ms());
+    let date = own.as_ref().map_err(Clone::clone).and_then(|reply| reply.date.ok_or(Missing::NotReported));
+    Agent {
+        address: address.to_owned(),
+        // The `Date` header is rounded down to the second.
+        clock: date.map(|date| ClockOffset {
+            ahead_ms: date.as_millisecond() + 500 - sent_ms.midpoint(received_ms),
+            error_ms: 500 + (received_ms - sent_ms).abs() / 2,
+        }),
+        own: parse(own),
+        settings: parse(read(client, "/config").await),
+        backups: parse(read(client, "/backups").await),
+        router: parse(read(&client.authenticated(), "/endpoints").await),
+        cluster: parse(cluster),
+    }
+}
+
+/// The ports that `member` should listen on, apart from its API.
+fn ports(facts: &Facts, member: &MemberView) -> Vec<Port> {
+    let mut ports = vec![("peer", member.peer_address.clone()), ("database", member.database_address.clone())];
+    if let (Ok(router), Some((host, _))) = (facts.of(member, |agent| &agent.router), member.api_address.rsplit_once(':')) {
+        ports.extend(router.read_write_port.map(|port| ("read-write", format!("{host}:{port}"))));
+        ports.extend(router.read_only_port.map(|port| ("read-only", format!("{host}:{port}"))));
+    }
+    let known = ports.into_iter().filter(|(_, address)| !address.is_empty());
+    known.map(|(purpose, address)| Port { member: member.id, purpose, address, error: None }).collect()
+}
+
+/// A successful reply.
+pub(super) async fn get(client: &Client, address: &str, path: &str) -> Fact<Reply> {
+    let missing = |failure| match failure {
+        Failure::Denied(why) => Missing::Denied(why),
+        Failure::Unreachable(why) => Missing::Unreachable(why),
+        other => Missing::BadReply(other.to_string()),
+    };
+    let reply = client.get_raw(address, path).await.map_err(missing)?;
+    match reply.status {
+        StatusCode::OK => Ok(reply),
+        StatusCode::NOT_FOUND => Err(Missing::NotReported),
+        status => answer(status, reply.json().unwrap_or_default()).map(|_| reply).map_err(missing),
+    }
+}
+
+pub(super) fn parse<T: DeserializeOwned>(reply: Fact<Reply>) -> Fact<T> {
+    reply?.json().map_err(|error| Missing::BadReply(format!("cannot parse the response: {error}")))
+}
+
+fn now_ms() -> i64 {
+    Timestamp::now().as_millisecond()
+}
