@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use regent_core::backup::BackupStatus;
 use regent_core::settings::Settings;
-use regent_core::view::ClusterView;
+use regent_core::view::{ClusterView, SiteView};
 use serde::de::DeserializeOwned;
 
 use crate::error::Error;
@@ -74,6 +74,15 @@ impl Agent {
     /// The agent does not answer, or there is no such process.
     pub async fn backups(&self) -> Result<BackupStatus, Error> {
         self.get("/backups").await
+    }
+
+    /// The certificates of the members' servers.
+    ///
+    /// # Errors
+    ///
+    /// The agent does not answer.
+    pub async fn site(&self) -> Result<SiteView, Error> {
+        self.get("/site").await
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {

@@ -2,13 +2,14 @@
 //!
 //! It is a separate process, so its failure cannot affect the lease, the agent or the database. It asks the agent which member is
 //! primary, since when, and at what position. On the primary it uploads new WAL or binlog data every `interval_s`. On a replica
-//! it runs `regent backup` on schedule. It reports the backup status to the agent in `backup.json`.
+//! or a backup host it runs `regent backup` on schedule. It reports the backup status to the agent in `backup.json`.
 
 mod backup_schedule;
 mod base_backups;
 mod disposals;
 mod drill_schedule;
 mod drills;
+mod host_monitor;
 mod inventory;
 mod process;
 mod restores;
@@ -22,6 +23,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context as _;
 use base_backups::BaseBackups;
 pub use base_backups::terminate;
+use host_monitor::HostMonitor;
 use jiff::{SignedDuration, Timestamp};
 pub use process::ArchiverProcess;
 use regent_archive::{Agent, Founding, JournalArchive, Place, Reign, Schedule, Serving, Shipper, Store, founding_id};
@@ -88,6 +90,7 @@ struct PrimaryTasks {
     founding: String,
     shipper: Shipper,
     keeper: Retention,
+    host: Option<HostMonitor>,
 }
 
 /// The signals that end this process in order.
@@ -186,7 +189,7 @@ impl End {
 
 impl Archive {
     async fn open(source: &Source) -> anyhow::Result<Self> {
-        let config = source.load()?;
+        let config = source.load_for_backups()?;
         let missing = || {
             Reason::ConfigInvalid
                 .tag(format!("`{source}`: the `backup` section is missing: add `backup: {{ store: \"s3://bucket/path\" }}`"))
@@ -195,7 +198,9 @@ impl Archive {
         let data = config
             .database
             .as_ref()
-            .with_context(|| Reason::WrongMember.tag("a witness has no WAL or binlog to archive"))?
+            .with_context(|| {
+                Reason::WrongMember.tag("a witness has no WAL or binlog to archive: `backup.member` makes it a backup host")
+            })?
             .data_dir
             .clone();
         let log = if config.engine == EngineKind::Postgres { data.join("pg_wal") } else { data.clone() };
@@ -296,7 +301,10 @@ impl Archive {
         if self.serves.as_ref().is_none_or(|serves| serves.founding != id) {
             self.serves = Some(self.begin(&view.name, id, asked).await?);
         }
-        let Some(PrimaryTasks { shipper, keeper, .. }) = &mut self.serves else { return Ok(()) };
+        let Some(PrimaryTasks { shipper, keeper, host, .. }) = &mut self.serves else { return Ok(()) };
+        if let Some(host) = host {
+            self.status.host_trouble(host.check(&view).await);
+        }
         let shipped = shipper.round(&serving).await?;
         if shipped.gap {
             keeper.look_again();
@@ -320,6 +328,7 @@ impl Archive {
             founding: id,
             shipper: Shipper::new(place, self.data.clone()),
             keeper: Retention::start(kept, disposals),
+            host: HostMonitor::of(&self.backup),
         })
     }
 

@@ -1,10 +1,14 @@
-//! `regent backup`: takes a base backup of the local server.
+//! `regent backup`: takes a base backup of the local server, or on a backup host of a replica's.
 
 pub(crate) mod base;
+mod copy_limits;
+mod donor;
 pub(crate) mod heartbeat;
 pub(crate) mod parameters;
+mod remote;
 pub(crate) mod report;
 pub(crate) mod start_time;
+pub(crate) mod stream;
 
 use anyhow::Context as _;
 use jiff::Timestamp;
@@ -16,7 +20,6 @@ use regent_node::config::source::Source;
 
 use crate::command::{StoreArgs, block_on};
 use crate::free_space;
-use crate::progress::ProgressReport;
 
 /// In the data directory: the identity of the cluster whose data they are.
 pub(crate) const OWNER: &str = ".regent-cluster";
@@ -27,36 +30,50 @@ pub struct Args {
     source: Source,
     #[command(flatten)]
     store: StoreArgs,
+    /// Take a full backup, even if `backup.full_every_days` allows an incremental one.
+    #[arg(long)]
+    full: bool,
 }
 
 /// `regent backup`.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     block_on(async {
-        let config = args.source.load()?;
+        let mut config = args.source.load_for_backups()?;
+        if args.full
+            && let Some(days) = config.backup.as_mut().and_then(|backup| backup.full_every_days.as_mut())
+        {
+            *days = 0;
+        }
         backup(args, &config).await.inspect_err(|error| report::leave_failure(config.exchange(), error))
     })
 }
 
-/// Of this member's own server, while it serves or follows.
 async fn backup(args: &Args, config: &Config) -> anyhow::Result<()> {
+    if let Some(why) = config.base_backup_refusal().filter(|_| config.witness) {
+        anyhow::bail!(Reason::WrongMember.tag(why));
+    }
     let database = config.database.as_ref().with_context(|| Reason::WrongMember.tag("a witness has no database to back up"))?;
-    let store = Store::open(&args.store.settings(config)?)?;
+    let store = Store::open(&args.store.settings(config)?)?.with_limits(config.backup_limits());
     store.check().await?;
     let owner = database.data_dir.join(OWNER);
-    let id = std::fs::read_to_string(&owner)
+    let id = (!config.witness)
+        .then(|| std::fs::read_to_string(&owner))
+        .transpose()
         .with_context(|| format!("cannot read {}: this member is not a primary or replica yet", owner.display()))?;
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await?;
-    let id = founding_id(id.trim(), view.life);
+    let me = view.named(&config.member.name).filter(|_| !view.cluster_id.is_empty());
+    let me = me.context("this member has not joined its cluster yet")?.id;
+    let id = founding_id(id.as_ref().unwrap_or(&view.cluster_id).trim(), view.life);
     let founding = Founding { cluster: config.cluster.clone(), id, engine: config.engine, at: Timestamp::now() };
     let place = Place::open(&store, &founding.cluster, &founding.id);
     place.found(&founding).await?;
-    let me = view.named(&config.member.name).map(|member| member.id);
-    let me = me.context("this member has not joined its cluster yet")?;
-    let bytes = free_space::size_of(&database.data_dir, config.engine).ok();
-    let donor = Donor { member: me, host: "127.0.0.1".to_owned(), port: database.port, bytes, keeps_log: true, stream: None };
-    let teller = ProgressReport::new("uploading the backup");
-    let made = base::make(config, me, &donor, &place, &|progress| teller.tell(progress)).await;
+    let (donor, me) = if config.witness {
+        remote::donor(&view, config.engine, me)?
+    } else {
+        let bytes = free_space::size_of(&database.data_dir, config.engine).ok();
+        (Donor { member: me, host: "127.0.0.1".to_owned(), port: database.port, bytes, keeps_log: true, stream: None }, me)
+    };
+    let made = base::make(config, me, &donor, &place).await;
     report::leave(config.exchange(), &store);
-    teller.done(&made?.to_string());
-    Ok(())
+    made.map(drop)
 }

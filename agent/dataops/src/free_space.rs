@@ -82,6 +82,11 @@ impl SpaceBudget {
         Ok(())
     }
 
+    /// What remains for the copy once it has `bytes`.
+    pub(crate) fn spare(&self, bytes: u64) -> u64 {
+        measure(&self.folder).map_or(0, |(free, _)| free.saturating_sub(bytes).saturating_sub(self.keeps))
+    }
+
     /// Does `work`, as long as the member has what it keeps.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 #![allow(missing_docs, reason = "internal to the `regent` binary")]
 
 pub mod archiver;
+mod available_memory;
 pub mod backup;
 mod command;
 pub mod dispose;
@@ -13,6 +14,7 @@ mod postgres_binaries;
 mod progress;
 pub mod restore;
 mod scratch;
+mod server_cache;
 mod server_version;
 pub mod upgrade;
 

@@ -18,6 +18,7 @@ mod tablespace_mapping;
 mod target;
 mod temporary;
 mod time;
+pub mod verify;
 
 use anyhow::{Context as _, bail, ensure};
 pub(crate) use drill::record_failure;
@@ -73,6 +74,9 @@ pub struct Args {
     /// Restore the tablespace from OLDDIR into the empty NEWDIR instead of the data directory (PostgreSQL). May be repeated.
     #[arg(long, value_name = "OLDDIR=NEWDIR", conflicts_with = "drill")]
     tablespace_mapping: Vec<tablespace_mapping::Mapping>,
+    /// Start from a verified base backup, even if that means replaying more WAL or binlog.
+    #[arg(long, conflicts_with_all = ["follow", "done", "undo", "drill"])]
+    verified: bool,
     /// Restore the backups of a cluster with this other name.
     #[arg(long, value_name = "CLUSTER")]
     from: Option<String>,
@@ -140,7 +144,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 
 async fn restore(args: &Args) -> anyhow::Result<()> {
     let wish = args.wish.read()?;
-    let config = args.source.load()?;
+    let config = if args.wish.drill { args.source.load_for_backups() } else { args.source.load() }?;
     let me = config.written_id().unwrap_or(MemberId(1));
     let Some(wish) = wish else {
         if args.beside {
@@ -150,7 +154,8 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
     };
     let only = args.only.read(&config, args.hold_events)?;
     if args.wish.drill {
-        let drilled = async { drill::run(&config, me, &choose(args, &config, &wish).await?).await };
+        let drilled =
+            async { drill::run(&config, me, &choose(args, &config, &wish).await?).await.map(|report| println!("{report}")) };
         return Box::pin(drilled).await.inspect_err(|error| crate::backup::report::leave_failure(config.exchange(), error));
     }
     let mut choice = choose(args, &config, &wish).await?;
@@ -185,10 +190,11 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
 
 /// Finds the backup for a recovery target, and prints it.
 async fn choose(args: &Args, config: &Config, wish: &Wish) -> anyhow::Result<RestorePlan> {
-    let store = Store::open(&args.store.settings(config)?)?;
+    let limits = if args.wish.drill { config.backup_limits() } else { config.restore_limits() };
+    let store = Store::open(&args.store.settings(config)?)?.with_limits(limits);
     let cluster = args.from.as_deref().unwrap_or(&config.cluster);
     let whose = history::whose(config, args.from.as_deref(), args.founding.as_deref()).await;
-    let mut choice = RestorePlan::make(&store, cluster, &whose, wish).await?;
+    let mut choice = RestorePlan::make(&store, cluster, &whose, (wish, args.verified)).await?;
     let engine = choice.base.manifest.engine;
     ensure!(
         engine == config.engine,

@@ -20,7 +20,7 @@ mod tests;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use backup::Backup;
+pub use backup::{Backup, Method};
 pub use database::{ApplicationConfig, Database, OtherConfig, Supervisor};
 pub use notifications::{NotificationFormat, NotificationTarget};
 pub use outside::{MoveIn, SiteConfig};
@@ -61,7 +61,7 @@ pub struct Config {
     /// bootstrap member rejoins after losing its `directory`. Default: none.
     #[serde(default)]
     pub join: Vec<String>,
-    /// The database server. Required except on a witness.
+    /// The database server. A backup host uses it for temporary servers. Required except on other witnesses.
     #[serde(default)]
     pub database: Option<Database>,
     /// The supervisor, which starts and stops the database server. Required except on a witness.
@@ -308,13 +308,26 @@ impl Config {
 
     /// Reads and checks a settings file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let mut config = Self::load_alone(path)?;
+        Self::load_for_backups(path).map(Self::without_backup_server)
+    }
+
+    /// The same, but a backup host keeps `database` and `supervisor`, which describe its temporary servers.
+    pub fn load_for_backups(path: &Path) -> Result<Self, ConfigError> {
+        let mut config = Self::parse(path)?;
         config.take_server_settings().map_err(|message| ConfigError::Invalid { path: path.to_owned(), message })?;
         Ok(config)
     }
 
-    /// The same without the file of server settings, which may still have to be written.
+    /// [`Config::load`] without the file of server settings, which may still have to be written.
     pub fn load_alone(path: &Path) -> Result<Self, ConfigError> {
+        Self::parse(path).map(Self::without_backup_server)
+    }
+
+    fn without_backup_server(self) -> Self {
+        if self.witness { Self { database: None, supervisor: None, ..self } } else { self }
+    }
+
+    fn parse(path: &Path) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
         let config: Self = serde_saphyr::from_str(&text).map_err(|error| {
             let line = error.location().and_then(|place| usize::try_from(place.line()).ok());

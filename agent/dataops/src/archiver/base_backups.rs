@@ -35,6 +35,9 @@ pub(super) struct BaseBackups {
     directory: PathBuf,
     wanted: PathBuf,
     schedule: Option<Schedule>,
+    /// Whether a backup host takes the base backups, and whether one runs the drills.
+    on_host: [bool; 2],
+    is_host: bool,
     looked: Option<Instant>,
     /// With the instant at which it was begun.
     running: Option<(Child, HeartbeatMonitor, Timestamp)>,
@@ -56,10 +59,12 @@ impl BaseBackups {
             directory: config.exchange().to_owned(),
             wanted: config.exchange().join(backup_status::WANTED),
             schedule: Schedule::read(backup.at.as_deref(), &config.cluster).ok(),
+            on_host: [backup.remote_copier().is_some(), backup.member.is_some()],
+            is_host: config.is_backup_host(),
             looked: None,
             running: None,
             pace: BackupSchedule::default(),
-            drills: Drills::new(drills, source.words(), config.exchange().to_owned()),
+            drills: Drills::new(drills, backup, source.words(), config.exchange().to_owned()),
         }
     }
 
@@ -92,16 +97,20 @@ impl BaseBackups {
             return;
         }
         let asked = self.wanted.exists();
-        let is_mine = me.is_some() && maker(view) == me && !self.pace.rests(Timestamp::now());
+        let [takes_bases, runs_drills] = self.on_host.map(|on_host| if on_host { self.is_host } else { maker(view) == me });
+        let is_mine = me.is_some() && (takes_bases || runs_drills) && !self.pace.rests(Timestamp::now());
         if !asked {
             let Some(told) = (if is_mine { told_by_primary(view).await } else { None }) else { return };
-            if !self.pace.is_due(&told, self.schedule.as_ref(), Timestamp::now()) {
-                return self.drills.start_if_due(&told);
+            if !takes_bases || !self.pace.is_due(&told, self.schedule.as_ref(), Timestamp::now()) {
+                if runs_drills {
+                    self.drills.start_if_due(&told);
+                }
+                return;
             }
         }
         let _taken = std::fs::remove_file(&self.wanted);
         let _of_a_run_by_hand = report::take_failure(&self.directory);
-        let program = std::env::current_exe().unwrap_or_else(|_| "regent".into());
+        let program = regent_node::own_binary::path();
         match Command::new(program).arg("backup").args(&self.settings).spawn() {
             Ok(child) => {
                 tracing::info!(asked, "Starting a base backup");

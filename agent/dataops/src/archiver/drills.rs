@@ -6,6 +6,7 @@ use std::process::{Child, Command};
 
 use jiff::Timestamp;
 use regent_core::backup::{BackupStatus, Drill};
+use regent_node::config::{Backup, Method};
 
 use super::drill_schedule::DrillSchedule;
 use super::inventory::ms;
@@ -14,6 +15,10 @@ use crate::backup::report;
 
 pub(super) struct Drills {
     schedule: Option<DrillSchedule>,
+    /// Only a drill verifies a streamed backup, so by default one follows each.
+    follows_bases: bool,
+    /// The newest base backup when the last drill began here.
+    drilled: Option<String>,
     /// Where the settings are.
     settings: Vec<OsString>,
     exchange: PathBuf,
@@ -28,8 +33,9 @@ struct Running {
 }
 
 impl Drills {
-    pub(super) fn new(schedule: Option<DrillSchedule>, settings: Vec<OsString>, exchange: PathBuf) -> Self {
-        Self { schedule, settings, exchange, running: None, ended: None }
+    pub(super) fn new(schedule: Option<DrillSchedule>, backup: &Backup, settings: Vec<OsString>, exchange: PathBuf) -> Self {
+        let follows_bases = backup.method == Method::Stream && backup.drill_at.is_none();
+        Self { schedule, follows_bases, drilled: None, settings, exchange, running: None, ended: None }
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -38,11 +44,14 @@ impl Drills {
 
     pub(super) fn start_if_due(&mut self, told: &BackupStatus) {
         let began = Timestamp::now();
-        if self.schedule.as_ref().and_then(|schedule| schedule.next(told, self.ended)).is_none_or(|due| due > began) {
+        let next = self.schedule.as_ref().and_then(|schedule| schedule.next(told, self.ended));
+        let is_new = told.newest().is_some_and(|base| !base.verified && self.drilled.as_ref() != Some(&base.id));
+        if !next.is_some_and(|due| due <= began || self.follows_bases && is_new) {
             return;
         }
+        self.drilled = told.newest().map(|base| base.id.clone());
         let _of_a_run_by_hand = report::take_failure(&self.exchange);
-        let mut command = Command::new(std::env::current_exe().unwrap_or_else(|_| "regent".into()));
+        let mut command = Command::new(regent_node::own_binary::path());
         command.args(["restore", "--drill", "--bound-to", &std::process::id().to_string()]).args(&self.settings);
         match command.spawn() {
             Ok(child) => self.running = Some(Running { child, began, is_cancelled: false }),
@@ -54,6 +63,7 @@ impl Drills {
     pub(super) fn cancel(&mut self) {
         if let Some(running) = &mut self.running {
             running.is_cancelled = true;
+            self.drilled = None;
             terminate(&running.child);
         }
     }

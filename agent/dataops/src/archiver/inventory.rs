@@ -1,7 +1,7 @@
 //! The listing of the backup repository that users see. Pure.
 
 use jiff::{SignedDuration, Timestamp};
-use regent_archive::Catalogue;
+use regent_archive::Overview;
 use regent_archive::catalogue::Base;
 use regent_archive::layout::cluster_and_life;
 use regent_core::backup::BaseStatus;
@@ -31,33 +31,33 @@ pub(super) struct Inventory {
 
 impl Inventory {
     /// Adds what a restore has replaced, or what was taken back.
-    pub(super) fn add(&mut self, founding: &str, catalogue: &Catalogue, kept: &RetentionScope) {
-        self.take(catalogue, founding);
+    pub(super) fn add(&mut self, founding: &str, overview: &Overview, kept: &RetentionScope) {
+        self.take(overview, founding);
         // Later ones were taken back.
         if cluster_and_life(founding).1 < cluster_and_life(&kept.founding).1 {
-            self.older.extend(spans(catalogue));
+            self.older.extend(spans(overview));
         }
     }
 
     /// Adds the data that the cluster has, after all others.
-    pub(super) fn complete(&mut self, own: &Catalogue, kept: &RetentionScope, now: Timestamp) {
+    pub(super) fn complete(&mut self, own: &Overview, kept: &RetentionScope, now: Timestamp) {
         self.take(own, "");
-        self.own = without_pending_gaps(spans(own), own.line().last().map(|last| ms(last.complete)));
-        self.follows = match (own.newest(), own.line().last()) {
-            (Some(newest), Some(last)) => newest >= last.complete,
+        self.own = without_pending_gaps(spans(own), own.log_end.map(ms));
+        self.follows = match (own.window.last(), own.log_end) {
+            (Some(newest), Some(last)) => newest.to >= last,
             (Some(_), None) => true,
             (None, _) => false,
         };
         // Of older days not all bases are kept, and nothing was planned before the first one.
         let begin = now.checked_sub(SignedDuration::from_hours(24 * i64::from(kept.keep.days))).unwrap_or(Timestamp::MIN);
-        let bases: Vec<Timestamp> = own.bases().iter().map(|base| base.manifest.at).collect();
+        let bases: Vec<Timestamp> = own.bases.iter().map(|base| base.manifest.at).collect();
         let first = bases.first().map_or(now, |first| begin.max(*first));
         (self.planned, self.made) = kept.schedule.as_ref().map_or((0, 0), |schedule| schedule.kept(first, now, &bases));
         self.gaps = gaps(&self.own, ms(begin));
-        self.untried = own.bases().last().filter(|base| base.verified.is_none()).map(untried).unwrap_or_default();
+        self.untried = untried(own.bases, now).unwrap_or_default();
     }
 
-    fn take(&mut self, catalogue: &Catalogue, founding: &str) {
+    fn take(&mut self, overview: &Overview, founding: &str) {
         let base = |base: &Base| BaseStatus {
             id: base.id.to_string(),
             at_ms: ms(base.manifest.at),
@@ -69,9 +69,8 @@ impl Inventory {
             founding: founding.to_owned(),
             version: base.manifest.server_version.clone(),
         };
-        self.bases.extend(catalogue.bases().iter().map(base));
-        let log: u64 = catalogue.line().iter().map(|piece| piece.stored).sum();
-        self.stored_bytes += log + catalogue.bases().iter().map(|base| base.manifest.stored).sum::<u64>();
+        self.bases.extend(overview.bases.iter().map(base));
+        self.stored_bytes += overview.log_bytes + overview.bases.iter().map(|base| base.manifest.stored).sum::<u64>();
     }
 }
 
@@ -92,13 +91,19 @@ fn gaps(spans: &[(u64, u64)], begin: u64) -> u32 {
     spans.iter().skip(1).filter(|(from, _)| *from > begin).count().try_into().unwrap_or(u32::MAX)
 }
 
-fn untried(base: &Base) -> String {
-    let (id, member) = (&base.id, &base.manifest.member);
-    format!("the newest backup ({id}) was stored, but could not be verified: see the log of `regent archive` on {member}")
+fn untried(bases: &[Base], now: Timestamp) -> Option<String> {
+    let (newest, oldest) = (bases.last()?, bases.iter().rev().take_while(|base| base.verified.is_none()).last()?);
+    if newest.manifest.streamed {
+        // A daily drill verifies these.
+        return (now.duration_since(oldest.manifest.at) > SignedDuration::from_hours(24))
+            .then(|| format!("no backup since {} is verified: enable restore drills, or run `regent verify-backup`", oldest.id));
+    }
+    let (id, member) = (&newest.id, &newest.manifest.member);
+    Some(format!("the newest backup ({id}) was stored, but could not be verified: see the log of `regent archive` on {member}"))
 }
 
-fn spans(catalogue: &Catalogue) -> Vec<(u64, u64)> {
-    catalogue.window().iter().map(|span| (ms(span.from), ms(span.to))).collect()
+fn spans(overview: &Overview) -> Vec<(u64, u64)> {
+    overview.window.iter().map(|span| (ms(span.from), ms(span.to))).collect()
 }
 
 /// All of them, oldest first; those that overlap are one.
@@ -123,7 +128,7 @@ pub(super) fn ms(at: Timestamp) -> u64 {
 mod tests {
     use std::collections::BTreeMap;
 
-    use regent_archive::{BaseId, Keep, Manifest, Schedule, Store, StoreSettings, founding_id};
+    use regent_archive::{BaseId, Catalogue, Keep, Manifest, Schedule, Store, StoreSettings, founding_id};
     use regent_core::{EngineKind, Position};
 
     use super::*;
@@ -135,13 +140,13 @@ mod tests {
     }
 
     /// With one base.
-    fn life(second: i64) -> Catalogue {
+    fn life(second: i64) -> Overview {
         let manifest = Manifest {
             member: "m2".to_owned(),
             ..Manifest::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql), at(second))
         };
         let base = Base { id: BaseId::new(at(second), 1), manifest, verified: None };
-        Catalogue::new(vec![base], BTreeMap::new(), BTreeMap::new())
+        Overview::from(&Catalogue::new(vec![base], BTreeMap::new(), BTreeMap::new()))
     }
 
     #[test]
@@ -165,6 +170,13 @@ mod tests {
         assert!(seen.bases[0].founding == CLUSTER && seen.bases[2].founding.is_empty());
         assert_eq!((seen.own, seen.older), (vec![(1_000_000, 1_000_000)], vec![(500_000, 500_000)]));
         assert!(seen.untried.contains("could not be verified") && seen.untried.contains("m2"), "{}", seen.untried);
+    }
+
+    #[test]
+    fn streamed_backups_may_stay_unverified_for_a_day() {
+        let mut bases = [0, 80_000].map(|second| life(second).bases[0].clone());
+        bases[1].manifest.streamed = true;
+        assert_eq!([80_000, 90_000].map(|now| untried(&bases, at(now)).is_some()), [false, true]);
     }
 
     #[test]

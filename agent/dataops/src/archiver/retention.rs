@@ -164,7 +164,10 @@ impl RetentionScope {
         let place = Place::open(&self.store, &self.cluster, &self.founding);
         let names = place.base_names().await?;
         let drill = place.last_drill().await?;
-        tell.send_if_modified(|news| std::mem::replace(&mut news.drill, drill.clone()) != drill);
+        if tell.send_if_modified(|news| std::mem::replace(&mut news.drill, drill.clone()) != drill) {
+            // It may have verified a base backup.
+            *known = None;
+        }
         if let Some(known) = known.as_ref().filter(|known| known.names == names && known.at.elapsed() < READ)
             && !has_finished(&place, &known.unfinished).await
         {
@@ -197,13 +200,17 @@ impl RetentionScope {
         let spans = self.keep.spans(ended.iter().map(|(_, life)| life).chain([present]).flat_map(|life| &life.bases), now);
         let (mut seen, mut expired) = (Inventory::default(), Vec::new());
         for (founding, life) in ended {
-            match life.look(&spans, false, |catalogue| seen.add(&founding, catalogue, self)).await {
-                Ok(gone) => expired.push((life.place, gone)),
+            match life.survey(&spans, false).await {
+                Ok((overview, gone)) => {
+                    seen.add(&founding, &overview, self);
+                    expired.push((life.place, gone));
+                }
                 Err(error) if error.may_pass() => return Err(error),
                 Err(error) => trouble = not_looked_after(&error),
             }
         }
-        let gone = present.look(&spans, true, |catalogue| seen.complete(catalogue, self, now)).await?;
+        let (overview, gone) = present.survey(&spans, true).await?;
+        seen.complete(&overview, self, now);
         expired.push((present.place.clone(), gone));
         Ok(RetentionScan { seen, expired, trouble })
     }

@@ -55,6 +55,8 @@ struct RepositoryState {
     trouble: String,
     /// That the newest base was not tried out, and since when that is seen.
     untried: Option<(String, Instant)>,
+    /// What is wrong with the backup host.
+    host: String,
 }
 
 /// Tells why backups cannot even begin.
@@ -144,6 +146,13 @@ impl Status {
         self.extend();
     }
 
+    pub(super) fn host_trouble(&mut self, trouble: String) {
+        if !trouble.is_empty() && trouble != self.store.host {
+            tracing::warn!("{trouble}");
+        }
+        self.store.host = trouble;
+    }
+
     pub(super) fn doing(&mut self, what: &str) {
         what.clone_into(&mut self.now.doing);
     }
@@ -216,7 +225,15 @@ impl Status {
         } else {
             ""
         };
-        let all = [self.log_error.as_str(), failed, store, &drill, gap, untried.map_or("", |(words, _)| words.as_str())];
+        let all = [
+            self.log_error.as_str(),
+            failed,
+            &self.store.host,
+            store,
+            &drill,
+            gap,
+            untried.map_or("", |(words, _)| words.as_str()),
+        ];
         let said: Vec<&str> = all.into_iter().filter(|words| !words.is_empty()).collect();
         self.now.trouble = said.join("; ");
     }

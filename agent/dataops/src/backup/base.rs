@@ -6,34 +6,34 @@
 //!
 //! Promotion comes after the upload. Otherwise the copy would diverge, and WAL or binlog archived later would not apply to it.
 
-use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use jiff::Timestamp;
-use regent_archive::{BaseId, Manifest, Place, Told, Verified};
-use regent_core::server_settings::plain_name;
+use regent_archive::{BaseId, Manifest, Place, Verified};
 use regent_core::{MemberId, Reason};
-use regent_engine::{Donor, EngineError, Fault};
-use regent_node::config::Config;
+use regent_engine::Donor;
+use regent_node::config::{Config, Method};
 use regent_node::server::temporary::TemporaryServer;
-use regent_node::setup::engine_of;
-use regent_supervisor::protocol::{Ask, Done, Job};
+use regent_supervisor::protocol::{Ask, Job};
 use regent_sys::file::with_suffix;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
+use super::copy_limits::Limited;
+use super::donor::CopyDonor;
 use super::heartbeat::Heartbeat;
 use super::start_time::held_at;
 use crate::free_space::SpaceBudget;
+use crate::progress::ProgressReport;
 use crate::scratch;
 use crate::scratch::{clear, remove};
+use crate::server_cache::modest;
 
 /// Copying or reading everything.
 const LONG: Duration = Duration::from_secs(24 * 3600);
-/// For a copy: it is given up when it comes no further.
-const COPY: Duration = Duration::from_secs(30 * 24 * 3600);
 const SHORT: Duration = Duration::from_secs(60);
 
 /// Makes a base from the server of this member, or of the one that `donor` names, and stores it. What an earlier run left is removed
@@ -41,22 +41,21 @@ const SHORT: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// Which step failed, and why. The donor serves as before; in the store nothing is left.
-pub(crate) async fn make(config: &Config, me: MemberId, donor: &Donor, place: &Place, told: Told<'_>) -> anyhow::Result<BaseId> {
+pub(crate) async fn make(config: &Config, me: MemberId, donor: &Donor, place: &Place) -> anyhow::Result<BaseId> {
+    if !config.witness && config.backup.as_ref().is_some_and(|backup| backup.method == Method::Stream) {
+        return super::stream::store(config, me, donor, place).await;
+    }
     let data =
         &config.database.as_ref().with_context(|| Reason::WrongMember.tag("a witness has no database to back up"))?.data_dir;
     let (scratch, room) = scratch::place(config, scratch::BASE)?;
     let config = &modest(config);
     let server = TemporaryServer::open(config, me, &scratch, "b").await.context("cannot start a server for the backup")?;
     let heart = Heartbeat::of(config.exchange());
-    let told = |progress| {
-        heart.beat();
-        told(progress);
-    };
     let copies = [scratch.clone(), with_suffix(&scratch, ".new")];
     let name = OnceLock::new();
     let store = Box::pin(async {
         bring(&server, (config, me), donor, (&scratch, &room)).await?;
-        check_and_store(&server, config, (place, &name), &scratch, &told).await
+        check_and_store(&server, config, (place, &name), &scratch, &heart).await
     });
     let stored = room.guard(heart.during(&copies, store)).await;
     let made = match &stored {
@@ -74,35 +73,6 @@ pub(crate) async fn make(config: &Config, me: MemberId, donor: &Donor, place: &P
     Ok(base)
 }
 
-/// Settings by which people give their server memory for its clients. This one has none, and runs beside it.
-const LARGE: [&str; 13] = [
-    "aria_pagecache_buffer_size",
-    "huge_pages",
-    "innodb_buffer_pool_chunk_size",
-    "innodb_buffer_pool_instances",
-    "innodb_buffer_pool_size",
-    "innodb_dedicated_server",
-    "innodb_log_buffer_size",
-    "key_buffer_size",
-    "large_pages",
-    "maintenance_work_mem",
-    "query_cache_size",
-    "shared_buffers",
-    "wal_buffers",
-];
-/// What it has instead, MiB.
-const CACHE_MB: u64 = 64;
-
-/// The member's settings for a server that reads everything once.
-pub(crate) fn modest(config: &Config) -> Config {
-    let mut config = config.clone();
-    if let Some(database) = &mut config.database {
-        database.cache_mb = database.cache_mb.min(CACHE_MB);
-        database.server_settings.retain(|name, _| !LARGE.contains(&plain_name(name).as_str()));
-    }
-    config
-}
-
 /// Copies the donor's data to where the server has its own. Nothing was started on them yet.
 async fn bring(
     server: &TemporaryServer,
@@ -112,9 +82,13 @@ async fn bring(
 ) -> anyhow::Result<()> {
     clear(server, scratch).await?;
     let bytes = donor.bytes.unwrap_or_default();
-    room.see(bytes + bytes / 10).context("not enough disk space for a copy (backup.scratch puts it on another volume)")?;
+    room.see(bytes + bytes / 10).context(
+        "not enough disk space for a copy (backup.scratch puts it on another volume, backup.member on another machine)",
+    )?;
+    let phase = ProgressReport::new("copying the database");
     copy(server, config, me, donor).await?;
     server.host().ask(Ask::Run(Job::SwapIn), SHORT).await?;
+    phase.done(&format!("from {}:{}", donor.host, donor.port));
     Ok(())
 }
 
@@ -124,73 +98,79 @@ async fn check_and_store(
     config: &Config,
     (place, name): (&Place, &OnceLock<BaseId>),
     scratch: &Path,
-    told: Told<'_>,
+    heart: &Heartbeat,
 ) -> anyhow::Result<BaseId> {
     let engine = server.engine();
     let alone = engine.alone().with_context(|| format!("backups of {} are not supported yet", engine.kind()))?;
+    let phase = ProgressReport::new("checking the copy");
     server.start().await?;
     alone.detach(SHORT).await?;
     let tables = alone.read_all(LONG).await.context("the copy cannot be read")?;
     let status = engine.status(SHORT).await?;
     let invalid_databases = alone.invalid_databases(SHORT).await?;
-    let at = held_at(config, &status.position).await?;
-    server.stop().await?;
+    let (at, stopped) = tokio::join!(held_at(config, &status.position), server.stop());
+    let at = at?;
+    stopped?;
+    phase.done(&format!("{tables} tables read"));
     let manifest = Manifest {
-        engine: engine.kind(),
         server_version: status.version,
         system_id: status.system_id,
-        position: status.position,
-        at,
-        bytes: 0,
-        stored: 0,
-        parts: 0,
-        encrypted: false,
         member: config.member.name.clone(),
         settings: Some(super::parameters::recorded(config)),
         invalid_databases,
         checked: vec!["started".to_owned(), format!("{tables} tables read"), "stopped".to_owned()],
+        ..Manifest::new(engine.kind(), status.position, at)
     };
-    let base = name.get_or_init(BaseId::unused);
-    place.store_base_as(base, manifest, scratch, told).await?;
+    let phase = ProgressReport::new("uploading the backup");
+    let told = &|progress| {
+        heart.beat();
+        phase.tell(progress);
+    };
+    let base = if config.backup.as_ref().is_some_and(|backup| backup.full_every_days.is_some()) {
+        let (sink, upload) = place.begin_upload(&config.upload_options()).await?;
+        let base = name.get_or_init(|| upload.id().clone());
+        let total = crate::free_space::size_of(scratch, config.engine).unwrap_or_default();
+        upload.transfer_tree(sink, scratch, total, told).await?.commit(manifest).await?;
+        base
+    } else {
+        // Format 1, which earlier releases can restore.
+        let base = name.get_or_init(BaseId::unused);
+        place.store_base_as(base, manifest, scratch, told).await?;
+        base
+    };
+    phase.done(&base.to_string());
     Ok(base.clone())
 }
 
 /// Tries out what was stored. It is good as it is: that this was not possible is said, and the next one is tried again.
 async fn prove(server: &TemporaryServer, place: &Place, base: &BaseId, room: &SpaceBudget) -> anyhow::Result<()> {
+    let phase = ProgressReport::new("testing a write");
     if let Err(error) = room.guard(Box::pin(try_out(server))).await {
         tracing::error!(%base, error = format!("{error:#}"), "The backup is stored, but could not be verified");
         return Ok(());
     }
+    phase.done("passed");
     let checked = ["promoted", "written to", "read"].map(str::to_owned).to_vec();
     Ok(place.verified(base, &Verified { at: Timestamp::now(), checked }).await?)
 }
 
 async fn copy(server: &TemporaryServer, config: &Config, me: MemberId, donor: &Donor) -> anyhow::Result<()> {
     let alone = server.engine().alone().context("this engine does not support copies")?;
-    if server.engine().donation(Path::new("/")).is_none() {
-        return Ok(alone.copy(server.host(), donor).await?);
+    if config.witness {
+        super::remote::trust(server, config, me, donor).await?;
     }
-    let gift = CopyDonor::prepare(server, config, me).await?;
-    let donor = Donor { stream: Some(gift.to.clone()), ..donor.clone() };
+    if server.engine().donation(Path::new("/")).is_none() {
+        return Ok(alone.copy(&Limited(server.host(), config), donor).await?);
+    }
+    let tool = CopyDonor::prepare(config, me).await?;
+    let pipe = server.run_dir().join("copy.fifo");
+    let forward = tool.forward(&pipe, config.backup.as_ref().and_then(|backup| backup.max_rate_mb))?;
+    let donor = Donor { stream: Some(pipe.clone()), ..donor.clone() };
     // Who gives knows best why it ended, and the other waits for more.
-    let copied = tokio::try_join!(gift.give(), alone.copy(server.host(), &donor));
-    gift.from.close().await?;
+    let copied = tokio::try_join!(tool.give(config), forward, alone.copy(server.host(), &donor));
+    tool.close().await?;
     copied?;
     Ok(())
-}
-
-/// MariaDB's server serves no copies: a tool beside it does, under a supervisor of its own, for each runs one job at a time.
-struct CopyDonor {
-    from: TemporaryServer,
-    job: Job,
-    /// The pipe, as the one knows it who takes the copy.
-    to: PathBuf,
-}
-
-/// A pipe that two supervisors' jobs see, each in its own run directory.
-fn pipe_between(one: &Path, other: &Path) -> anyhow::Result<()> {
-    make_pipe(one)?;
-    std::fs::hard_link(one, other).context("cannot create a pipe")
 }
 
 /// One that everybody may use who sees it.
@@ -198,38 +178,6 @@ pub(crate) fn make_pipe(path: &Path) -> anyhow::Result<()> {
     mknodat(CWD, path, FileType::Fifo, Mode::from_raw_mode(0o666), 0).context("cannot create a pipe")?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))
         .context("cannot give the server's user access to the pipe")
-}
-
-/// Tools that a private supervisor runs look for the member's own server in their run directory.
-fn show_sockets(own: &Path, private: &Path) -> anyhow::Result<()> {
-    for socket in ["mariadb.sock", "mysql.sock"].into_iter().filter(|socket| own.join(socket).exists()) {
-        symlink(own.join(socket), private.join(socket)).context("cannot expose the server's socket")?;
-    }
-    Ok(())
-}
-
-// === impl CopyDonor ===
-
-impl CopyDonor {
-    async fn prepare(server: &TemporaryServer, config: &Config, me: MemberId) -> anyhow::Result<Self> {
-        let database =
-            config.database.as_ref().with_context(|| Reason::WrongMember.tag("a witness has no database to back up"))?;
-        let from = TemporaryServer::open(config, me, &with_suffix(&database.data_dir, ".from"), "d").await?;
-        show_sockets(&database.run_dir, from.run_dir())?;
-        let (gives, takes) = (from.run_dir().join("copy.fifo"), server.run_dir().join("copy.fifo"));
-        pipe_between(&gives, &takes)?;
-        let mut settings = config.engine_config(me).map_err(anyhow::Error::msg)?.context("no database server")?;
-        from.run_dir().clone_into(&mut settings.run_dir);
-        let job = engine_of(config.engine, settings)?.donation(&gives).context("this engine cannot be the source of a copy")?;
-        Ok(Self { from, job, to: takes })
-    }
-
-    async fn give(&self) -> Result<(), EngineError> {
-        match self.from.host().ask(Ask::Run(self.job.clone()), COPY).await? {
-            Done::JobDone { code: 0, .. } => Ok(()),
-            other => Err(EngineError::new("send a copy", Fault::Tool, format!("{other:?}"))),
-        }
-    }
 }
 
 async fn try_out(server: &TemporaryServer) -> anyhow::Result<()> {

@@ -1,13 +1,16 @@
 //! The restore drill: a real restore into a scratch directory, whose outcome the backup status shows.
 
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use regent_archive::Place;
-use regent_core::MemberId;
+use jiff::Timestamp;
+use regent_archive::{Error, Place, Verified};
 use regent_core::backup::Drill;
+use regent_core::{MemberId, Reason};
 use regent_node::clock;
 use regent_node::config::Config;
+use serde::Serialize;
 
 use super::made;
 use super::plan::RestorePlan;
@@ -19,30 +22,80 @@ const LONG: Duration = Duration::from_secs(24 * 3600);
 /// The status shows this many characters of an error.
 const SHOWN: usize = 600;
 
-/// Restores everything that was archived, reads every table, and removes the copy.
-pub(super) async fn run(config: &Config, me: MemberId, choice: &RestorePlan) -> anyhow::Result<()> {
+const NO_SPACE: &str = "not enough disk space for a restore drill: use a larger scratch directory (backup.scratch) or a backup \
+    host (backup.member), or set backup.drill_at to \"off\" and run `regent verify-backup` on another machine";
+
+/// A drill that passed.
+#[derive(Serialize)]
+pub(super) struct Report {
+    backup: String,
+    bytes: u64,
+    log_bytes: u64,
+    tables: u64,
+    download_ms: u128,
+    /// Includes recovery, and the server's starts and stops.
+    replay_ms: u128,
+    read_ms: u128,
+    write_ms: u128,
+}
+
+/// Restores everything that was archived, reads every table, and removes the copy. Records the outcome.
+pub(super) async fn run(config: &Config, me: MemberId, choice: &RestorePlan) -> anyhow::Result<Report> {
     let _claim = scratch::Claim::take(config, scratch::DRILL)?;
     let (began, password) = (Instant::now(), made(config, me)?);
-    let drilled = temporary::with_restored((config, me), scratch::DRILL, (choice, &password), async |server| {
+    let drilled = temporary::with_restored((config, me), scratch::DRILL, (choice, &password), async |server, restored| {
         let took = began.elapsed();
-        Ok((took, server.engine().alone().context("this engine has no drill")?.read_all(LONG).await?))
+        let alone = server.engine().alone().context("this engine has no drill")?;
+        let tables = alone.read_all(LONG).await?;
+        let read = began.elapsed();
+        if choice.base.verified.is_none() {
+            alone.try_out(LONG).await.context("the restored copy cannot be written to")?;
+        }
+        let report = Report {
+            backup: choice.base.id.to_string(),
+            bytes: choice.base.manifest.bytes,
+            log_bytes: choice.log(),
+            tables,
+            download_ms: restored.download.as_millis(),
+            replay_ms: took.saturating_sub(restored.download).as_millis(),
+            read_ms: read.saturating_sub(took).as_millis(),
+            write_ms: began.elapsed().saturating_sub(read).as_millis(),
+        };
+        Ok((took, report))
     });
     match Box::pin(drilled).await {
-        Ok((took, tables)) => {
-            choice
-                .place
-                .record_drill(&outcome(config, choice, took))
-                .await
-                .context("the drill passed, but its outcome was not stored")?;
-            println!("The drill passed: the restore took {:.1} s, and {tables} tables were read.", took.as_secs_f64());
-            Ok(())
+        Ok((took, report)) => {
+            record_success(config, choice, took).await.context("the drill passed, but its outcome was not stored")?;
+            Ok(report)
         }
+        Err(error) if error.is::<Cancelled>() => Err(error),
         Err(error) => {
-            if !error.is::<Cancelled>() {
-                record_failure(&choice.place, outcome(config, choice, began.elapsed()), &error).await;
-            }
+            let error = if Reason::NotEnoughSpace.is_in(&format!("{error:#}")) { error.context(NO_SPACE) } else { error };
+            record_failure(&choice.place, outcome(config, choice, began.elapsed()), &error).await;
             Err(error)
         }
+    }
+}
+
+/// The outcome comes last, because it makes the primary's archiver read the catalog again.
+async fn record_success(config: &Config, choice: &RestorePlan, took: Duration) -> Result<(), Error> {
+    if choice.base.verified.is_none() {
+        let checked = ["restored", "promoted", "written to", "read"].map(str::to_owned).to_vec();
+        match choice.place.verified(&choice.base.id, &Verified { at: Timestamp::now(), checked }).await {
+            // Another machine may have verified it meanwhile.
+            Ok(()) | Err(Error::Taken { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    choice.place.record_drill(&outcome(config, choice, took)).await
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [download, replay, read, write] =
+            [self.download_ms, self.replay_ms, self.read_ms, self.write_ms].map(|ms| ms as f64 / 1000.0);
+        writeln!(f, "Phases: download {download:.1} s, replay {replay:.1} s, read {read:.1} s, write test {write:.1} s.")?;
+        write!(f, "The drill passed: the restore took {:.1} s, and {} tables were read.", download + replay, self.tables)
     }
 }
 

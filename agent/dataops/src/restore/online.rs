@@ -18,7 +18,6 @@ use super::TargetArgs;
 use super::plan::RestorePlan;
 use super::rollback::BEFORE;
 use super::target::{Target, check_program, see_room};
-use crate::backup::base::modest;
 use crate::free_space::SpaceBudget;
 use crate::scratch::{clear, sweep};
 
@@ -74,7 +73,6 @@ pub(super) async fn make(
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await?;
     let held = view.members.iter().find(|member| Some(member.id) == view.primary).and_then(|member| member.held.as_ref());
     choice.above = held.and_then(Position::timeline).map_or(0, |timeline| timeline.saturating_add(LEFT_OUT));
-    let config = &modest(config);
     forget(config, me).await?;
     see_room(&room, choice)?;
     let held = Target::scratch(&ready, room).restore(config, me, choice, made).await?.report();

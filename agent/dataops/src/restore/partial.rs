@@ -148,7 +148,7 @@ impl Only {
             (with_suffix(file, &format!(".partial-{}", std::process::id())), || format!("cannot write {}", file.display()));
         let new = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&partial).with_context(cannot)?;
         let (mut output, mut nowhere) = (tokio::fs::File::from_std(new), tokio::io::sink());
-        let written = with_restored(member, scratch::ONLY, backup, async |server| {
+        let written = with_restored(member, scratch::ONLY, backup, async |server, _| {
             let script = if dry_run { Script(&mut nowhere) } else { Script(&mut output) };
             let report = self.copy(server, member.0, Destination::File(script)).await?;
             output.flush().await.and(output.sync_all().await).with_context(cannot)?;
@@ -173,7 +173,7 @@ impl Only {
         let live = config.engine_config(me).map_err(anyhow::Error::msg)?.context("no database server")?;
         engine_of(config.engine, live.clone())?.partial_restore().check_free(&self.part, &self.into).await?;
         let mut source = None;
-        let loaded = with_restored((config, me), scratch::ONLY, backup, async |server| {
+        let loaded = with_restored((config, me), scratch::ONLY, backup, async |server, _| {
             source = Some(server.shared_engine()).filter(|_| !dry_run);
             // A supervisor runs one job at a time.
             let loader = TemporaryServer::open(config, me, &with_suffix(&live.data_dir, ".into"), "i").await?;

@@ -32,7 +32,12 @@ pub(super) struct RestorePlan {
 
 impl RestorePlan {
     /// Asks the store what it has under the cluster's name, and opens a little of it: hours later is too late for a wrong key.
-    pub(super) async fn make(store: &Store, cluster: &str, whose: &Whose, wish: &Wish) -> anyhow::Result<Self> {
+    pub(super) async fn make(
+        store: &Store,
+        cluster: &str,
+        whose: &Whose,
+        (wish, only_verified): (&Wish, bool),
+    ) -> anyhow::Result<Self> {
         let foundings = store.foundings(cluster).await?;
         if foundings.is_empty() {
             bail!(
@@ -53,7 +58,7 @@ impl RestorePlan {
         meant.sort_by_key(|founding| !whose.is_first(&founding.id));
         let (mut answers, mut warnings) = (Vec::new(), Vec::new());
         for founding in meant {
-            let (answer, said) = ask(&Place::open(store, cluster, &founding.id), founding, wish).await?;
+            let (answer, said) = ask(&Place::open(store, cluster, &founding.id), founding, wish, only_verified).await?;
             warnings.extend(said.into_iter().map(|words| (answer.founding.id.clone(), words)));
             let is_enough = whose.is_first(&answer.founding.id) && answer.found.is_ok();
             answers.push(answer);
@@ -92,7 +97,8 @@ impl RestorePlan {
     pub(super) async fn check_last_failure(&self) -> anyhow::Result<()> {
         let applies =
             |last: &Drill| !last.error.is_empty() && last.base == self.base.id.to_string() && last.log_bytes <= self.log();
-        match self.place.last_drill().await?.filter(applies) {
+        // A full disk says nothing about the backup.
+        match self.place.last_drill().await?.filter(applies).filter(|last| !Reason::NotEnoughSpace.is_in(&last.error)) {
             Some(Drill { member, error, .. }) => {
                 bail!("the last restore of this backup failed on {member}: {error}; `regent restore --drill` tries it again")
             }
@@ -107,11 +113,16 @@ impl RestorePlan {
 }
 
 /// What one history has for a wish, with a base that has all its parts; and warnings.
-async fn ask(place: &Place, founding: Founding, wish: &Wish) -> anyhow::Result<(Answer, Vec<String>)> {
-    let (mut catalogue, mut warnings) = (place.catalogue().await?, Vec::new());
+async fn ask(place: &Place, founding: Founding, wish: &Wish, only_verified: bool) -> anyhow::Result<(Answer, Vec<String>)> {
+    let (mut catalogue, mut warnings) = (place.outline().await?, Vec::new());
     loop {
-        let answer = Answer::of(founding.clone(), &catalogue, wish);
+        let answer = catalogue.answer(founding.clone(), wish).await?;
         let Ok((_, base)) = &answer.found else { return Ok((answer, warnings)) };
+        if only_verified && base.verified.is_none() {
+            warnings.push(format!("the backup {} is not verified, and is skipped", base.id));
+            catalogue.leave_out(&base.id);
+            continue;
+        }
         let missing = place.missing_parts(base).await?;
         if missing == 0 {
             let lost = catalogue.out_of_reach().filter(|_| *wish == Wish::Latest);
@@ -123,7 +134,7 @@ async fn ask(place: &Place, founding: Founding, wish: &Wish) -> anyhow::Result<(
             }));
             return Ok((answer, warnings));
         }
-        warnings.push(format!("the backup {} lacks {missing} of its {} parts, and is skipped", base.id, base.manifest.parts));
+        warnings.push(format!("the backup {} lacks {missing} of its parts, and is skipped", base.id));
         catalogue.leave_out(&base.id);
     }
 }

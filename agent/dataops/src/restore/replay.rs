@@ -10,8 +10,9 @@ use regent_archive::restore::judge;
 use regent_archive::{Log, Progress, replay as log_files};
 use regent_core::{EngineKind, Position};
 use regent_engine::temporary::Handover;
-use regent_engine::{EngineError, Fault, Renewal, Secret, TemporaryOps};
+use regent_engine::{EngineError, Fault, Renewal, Secret, Status, TemporaryOps};
 use regent_node::server::temporary::TemporaryServer;
+use regent_supervisor::protocol::{Ask, Done};
 use tokio::time::{Instant, sleep};
 use watch::{STANDS_STILL, Verdict, Watch};
 
@@ -46,6 +47,7 @@ pub(super) struct Restored {
     pub(super) held: Position,
     /// What the operator must know about the data.
     pub(super) notes: Vec<String>,
+    pub(super) download: Duration,
 }
 
 impl Restored {
@@ -75,7 +77,7 @@ pub(super) async fn run(
     }
     let held = if log.files.is_empty() && !matches!(reaches, Position::Postgres(_)) {
         // The base alone is what was wished for: its server only takes the passwords.
-        server.start_renewed(server.engine().renew(made)).await?.position
+        start_server(server, server.engine().renew(made), interrupted).await?.position
     } else {
         to_the_end(server, alone, (base, reaches), made, interrupted).await?
     };
@@ -87,7 +89,7 @@ pub(super) async fn run(
     alone.finish(server.host(), &all, FINISH).await?;
     let notes = alone.hand_over(handover, FINISH).await?;
     server.stop().await?;
-    Ok(Restored { held, notes })
+    Ok(Restored { held, notes, download: Duration::ZERO })
 }
 
 async fn to_the_end(
@@ -109,7 +111,7 @@ async fn to_the_end(
             (Interrupted::Anew, EngineKind::Mysql) => start.args.push(ANY_ORDER.to_owned()),
             _ => {}
         }
-        let started = server.start_renewed(Renewal { start, after }).await;
+        let started = start_server(server, Renewal { start, after }, interrupted).await;
         let ended = match started {
             Ok(_) => watch(server, alone, way).await,
             Err(error) => Err(error),
@@ -124,6 +126,25 @@ async fn to_the_end(
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+/// A streamed backup of a MariaDB replica may hold transactions that parallel appliers had prepared (MDEV-36025). The server then
+/// refuses to start. They lie after the backup's position, so they are rolled back. Users' XA transactions stay.
+async fn start_server(server: &TemporaryServer, renewal: Renewal, interrupted: Interrupted) -> Result<Status, EngineError> {
+    const OPTION: &str = "--tc-heuristic-recover";
+    let started = server.start_renewed(renewal.clone()).await;
+    if started.is_err()
+        && (interrupted, server.engine().kind()) == (Interrupted::Anew, EngineKind::Mariadb)
+        && let Ok(Done::Hello(hello)) = server.host().ask(Ask::hello(), SHORT).await
+        && hello.last_exit.is_some_and(|exit| exit.tail.contains(OPTION))
+    {
+        eprintln!("Rolling back transactions that the replica had not committed at the end of the backup.");
+        let mut rollback = renewal.clone();
+        rollback.start.args.push(format!("{OPTION}=ROLLBACK"));
+        let _always_exits = server.start_renewed(rollback).await;
+        return server.start_renewed(renewal).await;
+    }
+    started
 }
 
 /// Waits until the server has applied everything.

@@ -38,9 +38,10 @@ use super::replay::{self, Interrupted, Restored};
 use super::rollback::remove;
 use super::target::check_version;
 use super::{TargetArgs, made};
-use crate::backup::base::modest;
 use crate::command::{StoreArgs, block_on};
+use crate::free_space::{SpaceBudget, size_of};
 use crate::progress::ProgressReport;
+use crate::server_cache::{Replay, modest};
 
 const SHORT: Duration = Duration::from_secs(60);
 /// Reading everything, or a promotion.
@@ -157,6 +158,9 @@ async fn found(args: &Args) -> anyhow::Result<()> {
             config.cluster
         ))
     );
+    // The log is not downloaded yet, and gets half of the free space.
+    let (bytes, spare_bytes) = (size_of(data, config.engine).unwrap_or_default(), SpaceBudget::of(data, &[])?.spare(0) / 2);
+    let config = Replay { is_beside_server: false, bytes, spare_bytes }.configure(&config);
     let server = TemporaryServer::open(&config, me, data, "v").await.context("cannot start a server on the volume")?;
     let held = fill(args, &config, &server, begun, &made(&config, me)?).await?;
     println!("Bootstrapped from the snapshot: the database is at position {held}.");
@@ -192,13 +196,13 @@ async fn fill(
         let notes = copy.alone.hand_over(&Handover::default(), LONG).await?;
         server.stop().await?;
         log_files::forget_owner(data)?;
-        return Ok(Restored { held: copy.held, notes }.report());
+        return Ok(Restored { held: copy.held, notes, download: Duration::ZERO }.report());
     };
     server.stop().await?;
     let store = Store::open(&args.store.settings(config)?)?;
     let cluster = args.from.as_deref().unwrap_or(&begun.mark.cluster);
     let place = Place::open(&store, cluster, args.founding.as_deref().unwrap_or(&begun.mark.founding));
-    let plan = place.catalogue().await?.go_on(copy.base(&begun.mark)?, &wish)?;
+    let plan = place.plan_from(copy.base(&begun.mark)?, &wish).await??;
     let teller = ProgressReport::new("downloading the log");
     let folder = with_suffix(data, ".log");
     remove(&folder)?;

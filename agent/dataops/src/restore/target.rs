@@ -19,8 +19,10 @@ use super::replay::{self, Interrupted, Restored};
 use super::rollback::{RollbackData, remove};
 use super::tablespace_mapping::Mapping;
 use super::{Args, drill, rollback, tablespace_mapping};
+use crate::backup::stream::fixups;
 use crate::free_space::SpaceBudget;
 use crate::progress::ProgressReport;
+use crate::server_cache::Replay;
 
 /// Small requests.
 const SHORT: Duration = Duration::from_secs(60);
@@ -115,6 +117,7 @@ impl Target {
         choice: &RestorePlan,
         made: &Secret,
     ) -> anyhow::Result<Restored> {
+        let config = &self.with_replay_cache(config, choice)?;
         let server = TemporaryServer::open(config, me, &self.data, "r").await?;
         check_version(config, &server, &choice.base.manifest.server_version).await?;
         if let Some(alone) = server.engine().alone() {
@@ -142,6 +145,14 @@ impl Target {
         left.map(|()| held)
     }
 
+    fn with_replay_cache(&self, config: &Config, choice: &RestorePlan) -> anyhow::Result<Config> {
+        let bytes = choice.base.manifest.bytes + choice.log();
+        let room = self.room.clone().map_or_else(|| SpaceBudget::of(&self.data, &[]), Ok)?;
+        let is_beside_server = self.room.is_some() && !config.witness;
+        let replay = Replay { is_beside_server, bytes, spare_bytes: room.spare(bytes + SPARE) };
+        Ok(if self.room.is_some() { replay.configure(config) } else { replay.configure_own(config) })
+    }
+
     async fn fill(
         &self,
         config: &Config,
@@ -151,8 +162,14 @@ impl Target {
     ) -> anyhow::Result<Restored> {
         let began = Instant::now();
         let (log, handover) = recorded(config, choice, began, self.download(choice).await).await?;
+        let download = began.elapsed();
         tablespace_mapping::check_known(&self.data, &self.mappings)?;
         if let Some(alone) = server.engine().alone() {
+            if choice.base.manifest.streamed && config.engine == EngineKind::Mariadb {
+                let prepared = self.guard(async { Ok(alone.prepare_streamed(server.host()).await?) });
+                recorded(config, choice, began, prepared.await).await?;
+                fixups::remove_dropped_databases(&self.data)?;
+            }
             alone.place(server.host(), false).await?;
         }
         let handover = Handover {
@@ -163,7 +180,7 @@ impl Target {
         let replayed = replay::run(server, &choice.plan.position, &log, (made, choice.above), (Interrupted::Anew, &handover));
         let mut restored = recorded(config, choice, began, self.guard(Box::pin(replayed)).await).await?;
         restored.notes.extend(tablespace_mapping::apply(&self.data, &self.mappings)?);
-        Ok(restored)
+        Ok(Restored { download, ..restored })
     }
 
     /// Puts the base backup and the log where the server reads them.
@@ -177,8 +194,16 @@ impl Target {
         let teller = ProgressReport::new("downloading the log");
         let told = |progress| teller.tell(progress);
         let fetched = async { place.fetch_log(plan, &self.log, &told).await.map_err(anyhow::Error::from) };
-        let log = self.guard(Box::pin(fetched)).await?;
+        let mut log = self.guard(Box::pin(fetched)).await?;
         teller.done(&format!("files: {}", log.files.len()));
+        if manifest.streamed {
+            let data = self.data.clone();
+            tokio::task::spawn_blocking(move || fixups::apply(&data)).await??;
+            // A segment that is cut before the end of the backup must not replace the backup's own.
+            if manifest.engine == EngineKind::Postgres && log.reaches == manifest.position {
+                log.files.clear();
+            }
+        }
         let handover = replay::lay(&log, &self.data).await?;
         Ok((log, handover))
     }

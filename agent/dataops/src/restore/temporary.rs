@@ -9,9 +9,10 @@ use regent_sys::file::with_suffix;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::plan::RestorePlan;
+use super::replay::Restored;
 use super::target::{Target, see_room};
-use crate::backup::base::modest;
 use crate::scratch;
+use crate::server_cache::modest;
 
 #[derive(Debug, thiserror::Error)]
 #[error("cancelled by a signal")]
@@ -22,12 +23,12 @@ pub(super) async fn with_restored<T>(
     (config, me): (&Config, MemberId),
     end: &str,
     (choice, made): (&RestorePlan, &Secret),
-    work: impl AsyncFnOnce(&TemporaryServer) -> anyhow::Result<T>,
+    work: impl AsyncFnOnce(&TemporaryServer, Restored) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let (config, (copy, room)) = (&modest(config), scratch::place(config, end)?);
+    let (small, (copy, room)) = (&modest(config), scratch::place(config, end)?);
     let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
     let remove = async || {
-        let server = TemporaryServer::open(config, me, &copy, "o").await?;
+        let server = TemporaryServer::open(small, me, &copy, "o").await?;
         super::rollback::remove(&with_suffix(&copy, ".log"))?;
         scratch::remove(server, &copy, data).await
     };
@@ -35,10 +36,10 @@ pub(super) async fn with_restored<T>(
     remove().await?;
     see_room(&room, choice)?;
     let done = cancellable(Box::pin(async {
-        Target::scratch(&copy, room.clone()).restore(config, me, choice, made).await?;
-        let server = TemporaryServer::open(config, me, &copy, "o").await?;
+        let restored = Target::scratch(&copy, room.clone()).restore(config, me, choice, made).await?;
+        let server = TemporaryServer::open(small, me, &copy, "o").await?;
         server.start().await?;
-        room.guard(work(&server)).await
+        room.guard(work(&server, restored)).await
     }));
     let (done, removed) = (done.await, remove().await);
     done.and_then(|done| removed.map(|()| done))

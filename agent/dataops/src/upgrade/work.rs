@@ -15,8 +15,8 @@ use regent_supervisor::protocol::{Ask, Job};
 use regent_sys::file::with_suffix;
 
 use super::incremental_copy::follow;
-use crate::backup::base::modest;
 use crate::postgres_binaries::Programs;
+use crate::server_cache::modest;
 
 /// Small requests.
 const SHORT: Duration = Duration::from_secs(60);

@@ -1,10 +1,14 @@
 //! The `backup` section of the configuration file.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use regent_archive::{Keep, Schedule, StoreSettings};
+use regent_archive::paged::UploadOptions;
+use regent_archive::{Keep, Limits, Schedule, StoreSettings};
+use regent_core::EngineKind;
 use regent_journal::disposal::check_deadline;
 use serde::Deserialize;
+
+use super::Config;
 
 /// Backups; the same on all members.
 #[derive(Clone, Debug, Deserialize)]
@@ -46,6 +50,38 @@ pub struct Backup {
     /// must fit within it. Default: none.
     #[serde(default)]
     pub dispose_after_days: Option<u32>,
+    /// Days between full backups, from 1 to 365. The backups in between are
+    /// [incremental](../backup/large-databases.md#incremental-backups). Default: every backup is full.
+    #[serde(default)]
+    pub full_every_days: Option<u32>,
+    /// `copy` verifies a temporary copy, then uploads it. `stream` needs no space for a copy, and leaves verification to the
+    /// restore drill. MySQL supports only `copy`. Default: `copy`.
+    #[serde(default)]
+    pub method: Method,
+    /// Threads that compress and encrypt a base backup, or unpack it, from 1 to 64. Default: half of the CPUs, from 2 to 8.
+    #[serde(default)]
+    pub threads: Option<u32>,
+    /// MiB of database files per second that a base backup reads and a restore drill writes. Restores are not limited. Default: no limit.
+    #[serde(default)]
+    pub max_rate_mb: Option<u32>,
+    /// Database cache in MiB while a restore replays WAL or binlog, at least 32. Default: derived from the available memory.
+    #[serde(default)]
+    pub replay_cache_mb: Option<u64>,
+    /// Name of the witness that is the [backup host](../backup/large-databases.md#backup-host). It runs the restore drills, and
+    /// takes the base backups of `method: copy` over the network. Default: a replica does both.
+    #[serde(default)]
+    pub member: Option<String>,
+}
+
+/// How a base backup reads the database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Method {
+    /// From a temporary copy.
+    #[default]
+    Copy,
+    /// From the running server.
+    Stream,
 }
 
 fn default_interval() -> u64 {
@@ -61,8 +97,32 @@ impl Backup {
         StoreSettings { store, options_file, key_file }
     }
 
+    /// The backup host, if it takes the base backups too.
+    pub fn remote_copier(&self) -> Option<&str> {
+        self.member.as_deref().filter(|_| self.method == Method::Copy)
+    }
+
+    fn check_base_backups(&self, engine: EngineKind) -> Result<(), String> {
+        let rules = [
+            (self.full_every_days.is_none_or(|days| (1..=365).contains(&days)), "full_every_days: must be from 1 to 365"),
+            (self.threads.is_none_or(|threads| (1..=64).contains(&threads)), "threads: must be from 1 to 64"),
+            (self.max_rate_mb != Some(0), "max_rate_mb: must be at least 1; omit it for no limit"),
+            (self.replay_cache_mb.is_none_or(|cache| cache >= 32), "replay_cache_mb: must be at least 32"),
+            (
+                self.method == Method::Copy || engine != EngineKind::Mysql,
+                "method: MySQL cannot stream a backup; use a backup host or backup.scratch to keep the copy off the data volume",
+            ),
+            (
+                self.remote_copier().is_none() || engine != EngineKind::Mariadb,
+                "member: MariaDB cannot be copied over the network; add `method: stream`, and the backup host runs the drills",
+            ),
+        ];
+        rules.iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, rule)| Err(format!("backup.{rule}")))
+    }
+
     /// Refuses what cannot work; the store itself is not asked.
-    pub(super) fn check(&self, cluster: &str) -> Result<(), String> {
+    pub(super) fn check(&self, cluster: &str, engine: EngineKind) -> Result<(), String> {
+        self.check_base_backups(engine)?;
         if !(1..=3600).contains(&self.interval_s) {
             return Err(format!("backup.interval_s: must be from 1 to 3600 s, not {}", self.interval_s));
         }
@@ -72,6 +132,9 @@ impl Backup {
         if let Some(days) = self.dispose_after_days {
             let keep = [self.keep.days, self.keep.weeks, self.keep.months].map(u64::from);
             check_deadline(days, keep).map_err(|error| format!("backup.dispose_after_days: {error}"))?;
+            // The oldest backup of the window needs a full backup that may be this much older.
+            check_deadline(days, [keep[0] + u64::from(self.full_every_days.unwrap_or(0)), 0, 0])
+                .map_err(|_| "backup.dispose_after_days: must be more than keep.days plus full_every_days".to_owned())?;
         }
         if let Some(folder) = self.scratch.as_ref().filter(|folder| !folder.is_absolute() || folder.parent().is_none()) {
             return Err(format!("backup.scratch: {} is not an absolute path of a directory", folder.display()));
@@ -80,5 +143,58 @@ impl Backup {
         Schedule::read(self.drill_at.as_deref().filter(|at| *at != "off"), cluster)
             .map_err(|error| format!("backup.drill_at: {error}"))?;
         Ok(())
+    }
+}
+
+impl Config {
+    /// Whether `backup.member` names this member.
+    pub fn is_backup_host(&self) -> bool {
+        self.backup.as_ref().is_some_and(|backup| backup.member.as_ref() == Some(&self.member.name))
+    }
+
+    /// Why this member's archiver takes no base backups; `None` if it does.
+    pub fn base_backup_refusal(&self) -> Option<String> {
+        match self.backup.as_ref()?.remote_copier() {
+            Some(host) if host != self.member.name => {
+                Some(format!("the backup host takes the base backups: run `regentctl backup now --member {host}`"))
+            }
+            None if self.witness => Some("a witness has no database to back up: run `regentctl backup now`".to_owned()),
+            _ => None,
+        }
+    }
+
+    pub(super) fn check_backup_host(&self) -> Result<(), String> {
+        let Some(host) = self.backup.as_ref().and_then(|backup| backup.member.as_ref()) else { return Ok(()) };
+        if self.members.iter().any(|member| member.name == *host && !member.witness) || self.is_backup_host() && !self.witness {
+            return Err(format!("backup.member: {host} has a database: name a witness"));
+        }
+        let has_server = self.database.is_some() && self.supervisor.as_ref().is_some_and(|server| !server.command.is_empty());
+        if self.is_backup_host() && !has_server {
+            return Err(
+                "backup.member: the backup host needs `database` and `supervisor.command`: copy them from a replica".to_owned()
+            );
+        }
+        Ok(())
+    }
+
+    /// The limits of base backups and restore drills.
+    pub fn backup_limits(&self) -> Limits {
+        self.backup.as_ref().map(|backup| Limits::new(backup.threads, backup.max_rate_mb)).unwrap_or_default()
+    }
+
+    /// Somebody waits for a restore, so it has no rate limit.
+    pub fn restore_limits(&self) -> Limits {
+        Limits::new(self.backup.as_ref().and_then(|backup| backup.threads), None)
+    }
+
+    /// The options of this member's next backup in repository format 2.
+    pub fn upload_options(&self) -> UploadOptions {
+        let scratch = self.backup.as_ref().and_then(|backup| backup.scratch.as_deref()).filter(|scratch| scratch.is_dir());
+        let directory = scratch.or_else(|| self.database.as_ref()?.data_dir.parent());
+        UploadOptions {
+            member: self.member.name.clone(),
+            full_every_days: self.backup.as_ref().and_then(|backup| backup.full_every_days),
+            temporary_dir: directory.map_or_else(std::env::temp_dir, Path::to_owned),
+        }
     }
 }

@@ -47,7 +47,8 @@ impl Config {
         }
         self.check_own(&ids)?;
         super::notifications::check(&self.notifications)?;
-        self.backup.as_ref().map_or(Ok(()), |backup| backup.check(&self.cluster))?;
+        self.backup.as_ref().map_or(Ok(()), |backup| backup.check(&self.cluster, self.engine))?;
+        self.check_backup_host()?;
         self.move_in.as_ref().map_or(Ok(()), |move_in| move_in.check(self.engine, &self.members))?;
         if !self.witness && (self.database.is_none() || self.supervisor.is_none()) {
             return Err("a member that is not a witness needs `database` and `supervisor`".to_owned());

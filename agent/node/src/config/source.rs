@@ -32,6 +32,11 @@ impl Source {
         }
     }
 
+    /// See [`Config::load_for_backups`].
+    pub fn load_for_backups(&self) -> anyhow::Result<Config> {
+        self.config.as_ref().map_or_else(pod::settings, |path| Ok(Config::load_for_backups(path)?))
+    }
+
     /// Reads them without the file of server settings, which may still have to be written.
     ///
     /// # Errors

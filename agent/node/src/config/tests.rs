@@ -46,6 +46,17 @@ fn a_good_file_is_read() {
 }
 
 #[test]
+fn a_backup_host_is_a_witness_whose_agent_sees_no_server() {
+    let named = format!("{GOOD}backup: {{ store: \"file:///b\", member: m1 }}\n");
+    assert!(message(&named).contains("name a witness"));
+    let witness = named.replace("database: \"127.0.0.1:4\"", "witness: true") + "witness: true\n";
+    assert!(message(&witness).contains("supervisor.command"));
+    assert!(message(&witness.replace("mysql", "mariadb")).contains("method: stream"));
+    let host = load(&witness.replace("socket: /s", "socket: /s, command: [mysqld]")).expect("good");
+    assert!(host.is_backup_host() && host.database.is_none() && host.base_backup_refusal().is_none());
+}
+
+#[test]
 fn an_unknown_key_is_named() {
     assert!(message(&GOOD.replace("cluster:", "clutser: x\ncluster:")).contains("clutser"));
 }

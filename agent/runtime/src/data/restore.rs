@@ -175,6 +175,9 @@ fn words(wish: &RestoreWish) -> String {
 /// Refuses what cannot work, whatever is wished for.
 fn see_able(shared: &Shared, cluster: &ClusterView, wish: &RestoreWish) -> Result<(), ActError> {
     let refuse = |why: &str| Err(ActError::Conflict(why.to_owned()));
+    if shared.host.get().is_none() {
+        return refuse("a witness has no database: restore on another member");
+    }
     let told = backup_status::read(&shared.exchange);
     if told.is_none_or(|told| clock::wall_ms().saturating_sub(told.at_ms) > SILENT) {
         return refuse("`regent archive` is not running on this member: it holds the keys of the backup repository");

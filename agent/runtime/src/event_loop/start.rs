@@ -92,7 +92,9 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
     let consensus = start_consensus(&config, &place, &shared, engine.clone()).await?;
     let raft = figures.raft.clone();
     consensus.on_write(move |took| raft.fsync(took));
-    let departure = in_pod.as_ref().map(|in_pod| Departure::new(&shared, &config, &place, in_pod.tenure()));
+    // A witness has no server that outlives it. It shuts down as on a host, and hands over the Raft leadership.
+    let departure =
+        in_pod.as_ref().filter(|_| !config.witness).map(|in_pod| Departure::new(&shared, &config, &place, in_pod.tenure()));
     // Who is a member of a pod's cluster is for its StatefulSet to say.
     joining::belong(&config, &place, &shared, in_pod.is_some());
     members::keep(&shared);
@@ -118,7 +120,10 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
         }
         Prober { shared: Arc::clone(&shared), engine: Arc::clone(engine), state: plain }.start();
     }
-    let backend = Arc::new(ApiBridge::new(AgentBackend::new(Arc::clone(&shared), engine.clone(), logs)));
+    if config.is_backup_host() {
+        tokio::spawn(replication_tls::learn_all(Arc::clone(&shared)));
+    }
+    let backend = Arc::new(ApiBridge::new(AgentBackend::new(&config, Arc::clone(&shared), engine.clone(), logs)));
     let journal = Journal::start(&config, &shared).context("cannot start the journal's thread")?;
     let api = {
         let _traffic = traffic.enter();
@@ -213,7 +218,7 @@ fn share(
         home: config.directory.clone(),
         exchange: config.exchange().to_owned(),
         run_dir: config.database.as_ref().map_or(&config.directory, |database| &database.run_dir).clone(),
-        stateful_set: in_pod.map(InPod::stateful_set),
+        stateful_set: in_pod.map(|in_pod| members::database_set(&in_pod.stateful_set(), config.witness).to_owned()),
         events,
         server_up: AtomicBool::new(false),
         server_version: AtomicU32::new(0),

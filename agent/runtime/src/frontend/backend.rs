@@ -52,6 +52,7 @@ pub(crate) struct AgentBackend {
     shared: Arc<Shared>,
     preflight: Preflight,
     logs: LogControl,
+    base_backup_refusal: Option<String>,
 }
 
 /// Opens the API port.
@@ -97,8 +98,9 @@ fn heard(view: &ClusterView, leader: MemberId) -> bool {
 // === impl AgentBackend ===
 
 impl AgentBackend {
-    pub(crate) fn new(shared: Arc<Shared>, engine: Option<Arc<dyn DatabaseEngine>>, logs: LogControl) -> Self {
-        Self { preflight: Preflight { shared: Arc::clone(&shared), engine }, shared, logs }
+    pub(crate) fn new(config: &Config, shared: Arc<Shared>, engine: Option<Arc<dyn DatabaseEngine>>, logs: LogControl) -> Self {
+        let base_backup_refusal = config.base_backup_refusal();
+        Self { preflight: Preflight { shared: Arc::clone(&shared), engine }, shared, logs, base_backup_refusal }
     }
 
     /// The agent's own view, made for this question; the last one if its loop does not answer in time.

@@ -180,6 +180,19 @@ async fn ask(shared: &Shared, engine: &dyn DatabaseEngine, member: MemberId) {
     }
 }
 
+/// A backup host has no server, but its archiver verifies the server that it copies.
+pub(crate) async fn learn_all(shared: Arc<Shared>) {
+    loop {
+        let members: Vec<MemberId> = shared.consensus().state().borrow().state.databases().map(|(id, _)| id).collect();
+        for member in members {
+            if let Ok(PeerReply::Member(view)) = shared.consensus().call(member, PeerRequest::MemberStatus, SERVER).await {
+                shared.wire.learn(member, view.server_tls.as_deref());
+            }
+        }
+        sleep(REST).await;
+    }
+}
+
 /// The numbers of a host; `None`: no name server answers.
 async fn look_up(host: &str) -> Option<Vec<String>> {
     let found = timeout(NAME_SERVER, tokio::net::lookup_host((host, 0))).await;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use regent_api::{ActError, Backend as _};
 use regent_consensus::CallError;
-use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest, Role};
 use regent_core::verify::{Question, Reply};
 use regent_core::view::MemberView;
+use regent_core::{MemberId, Reason};
 use regent_node::state::backup_status;
 use regent_sys::file::create_shared;
 use serde_json::{Value, json};
@@ -100,6 +100,9 @@ impl AgentBackend {
 
     /// The archive process beside makes it.
     pub(super) async fn backup(&self) -> Result<Value, ActError> {
+        if let Some(why) = &self.base_backup_refusal {
+            return Err(ActError::Conflict(Reason::WrongMember.tag(why)));
+        }
         let status = self
             .backups()
             .await

@@ -1,0 +1,62 @@
+//! The memory that this process could still use, in MiB.
+
+use std::path::Path;
+
+/// The machine, or a cgroup with a memory limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Memory {
+    pub(crate) total: u64,
+    /// Includes page cache, which the kernel reclaims.
+    pub(crate) available: u64,
+}
+
+/// Zero if `/proc` cannot be read.
+pub(crate) fn of_machine() -> Memory {
+    let text = read(Path::new("/proc/meminfo"));
+    Memory { total: sum(&text, &["MemTotal:"]) >> 10, available: sum(&text, &["MemAvailable:"]) >> 10 }
+}
+
+/// This process's cgroup (v1 or v2) and its ancestors.
+pub(crate) fn of_cgroups() -> Vec<Memory> {
+    cgroups(Path::new("/sys/fs/cgroup"), &read(Path::new("/proc/self/cgroup")))
+}
+
+fn cgroups(mount: &Path, membership: &str) -> Vec<Memory> {
+    let own = membership.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/"));
+    let all = own.flat_map(|(controllers, path)| Path::new(path).ancestors().map(move |up| mount.join(controllers).join(up)));
+    all.filter_map(|group| {
+        let limits = ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|file| read(&group.join(file)));
+        let limit = limits.iter().filter_map(|text| text.trim().parse::<u64>().ok()).min()?;
+        let stat = read(&group.join("memory.stat"));
+        let used = sum(&stat, &["anon", "shmem"]).max(sum(&stat, &["total_rss", "total_shmem"]));
+        Some(Memory { total: limit >> 20, available: limit.saturating_sub(used) >> 20 })
+    })
+    .collect()
+}
+
+/// Of the lines `name number …` with one of these names.
+fn sum(text: &str, names: &[&str]) -> u64 {
+    let named = text.lines().filter_map(|line| line.split_once(' ')).filter(|(name, _)| names.contains(name));
+    named.filter_map(|(_, rest)| rest.split_whitespace().next()?.parse::<u64>().ok()).sum()
+}
+
+fn read(path: &Path) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ancestors_limit_counts_and_page_cache_is_available() -> std::io::Result<()> {
+        let mount = tempfile::tempdir()?;
+        std::fs::create_dir_all(mount.path().join("pod/archiver"))?;
+        std::fs::write(mount.path().join("pod/archiver/memory.max"), "max\n")?;
+        std::fs::write(mount.path().join("pod/memory.max"), "10485760\n")?;
+        std::fs::write(mount.path().join("pod/memory.stat"), "anon 2097152\nfile 8388608\nshmem 1048576\n")?;
+        assert_eq!(cgroups(mount.path(), "0::/pod/archiver\n"), [Memory { total: 10, available: 7 }]);
+        assert!(of_machine().available > 0);
+        Ok(())
+    }
+}

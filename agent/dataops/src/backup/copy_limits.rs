@@ -1,0 +1,57 @@
+//! Applies `backup.max_rate_mb` and `backup.threads` to the tools that copy a running server.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use regent_engine::{EngineError, Host};
+use regent_node::config::{Backup, Config};
+use regent_supervisor::protocol::{Ask, Done, Job, Tool};
+use tokio::io::{AsyncReadExt as _, BufReader};
+use tokio::net::unix::pipe;
+use tokio::time::{MissedTickBehavior, interval};
+
+/// A supervisor whose copy tools get the limits as arguments.
+pub(super) struct Limited<'a>(pub(super) &'a dyn Host, pub(super) &'a Config);
+
+#[async_trait]
+impl Host for Limited<'_> {
+    async fn ask(&self, mut what: Ask, deadline: Duration) -> Result<Done, EngineError> {
+        if let (Ask::Run(Job::Tool { tool, args, .. }), Some(backup)) = (&mut what, &self.1.backup) {
+            args.extend(arguments(*tool, backup).into_iter().flatten());
+        }
+        self.0.ask(what, deadline).await
+    }
+
+    fn progress(&self, share: f64, what: &str) {
+        self.0.progress(share, what);
+    }
+}
+
+/// The rates are capped at the most that each tool accepts.
+fn arguments(tool: Tool, Backup { max_rate_mb, threads, .. }: &Backup) -> [Option<String>; 2] {
+    match tool {
+        Tool::PgBasebackup => [max_rate_mb.map(|rate| format!("--max-rate={}M", rate.min(1024))), None],
+        Tool::Mysqld => [
+            max_rate_mb.map(|rate| format!("--loose-clone-max-data-bandwidth={}", rate.min(1 << 20))),
+            threads.map(|threads| format!("--loose-clone-max-concurrency={threads}")),
+        ],
+        // Its --throttle counts reads of any size. See `relay`.
+        Tool::MariadbBackup => [None, threads.map(|threads| format!("--parallel={threads}"))],
+        _ => [None, None],
+    }
+}
+
+/// Copies one named pipe into another at `rate_mb` MiB/s, until the writer closes the first.
+pub(super) async fn relay(from: &Path, to: &Path, rate_mb: u32) -> io::Result<()> {
+    let mut from = BufReader::with_capacity(64 << 10, pipe::OpenOptions::new().open_receiver(from)?);
+    // Its reader may not have started yet.
+    let mut to = pipe::OpenOptions::new().read_write(true).open_sender(to)?;
+    let mut pace = interval(Duration::from_secs(1) / 16);
+    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while tokio::io::copy_buf(&mut (&mut from).take(u64::from(rate_mb) << 16), &mut to).await? > 0 {
+        pace.tick().await;
+    }
+    Ok(())
+}
