@@ -50,6 +50,8 @@ class Repository:
             return json.dumps(record | {field: (datetime.fromisoformat(record[field]) - timedelta(days)).isoformat()}).encode()
 
         assert not self.names("*/index/*"), "indexes repeat the times"
+        for name in self.names("*/summary/*"):
+            self._request(f"/{self.folder}/{name}", "-X", "DELETE")
         for name in self.names("*/manifest.json"):
             self.put(name, earlier(self.get(name), "at"))
         for name in self.names("*/log/*"):

@@ -8,19 +8,23 @@
 //! ```
 
 mod clocks;
+mod named;
+mod sparse;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use jiff::Timestamp;
 use regent_core::Reason;
-use regent_core::position::{GtidSet, Lsn, MariadbGtids, Position};
+use regent_core::position::Position;
 use serde::Serialize;
 
-use crate::binlog::Gtid;
 use crate::layout::{BaseId, Began, Manifest, Piece, Reign, Verified};
-use crate::lineage::{has, is_on, up_to};
+use crate::lineage::{has, is_on};
+use crate::summary::Omitted;
 pub use clocks::Twice;
+use named::Named;
+pub(crate) use sparse::PieceId;
 
 /// One complete copy.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -39,6 +43,13 @@ pub struct Catalogue {
     bases: Vec<Base>,
     line: Vec<Piece>,
     began: BTreeMap<Reign, Began>,
+    /// What an epoch has beyond this was discarded by a failover.
+    cuts: BTreeMap<Reign, Position>,
+    /// The places of the pieces that do not continue the one before them.
+    breaks: Vec<usize>,
+    /// Only within an [`crate::Outline`]: what is omitted before a place, and each piece's place in the full line.
+    omitted: BTreeMap<usize, Omitted>,
+    full_places: Vec<usize>,
 }
 
 /// Where somebody wants to be.
@@ -111,13 +122,6 @@ struct Reach {
     strays: bool,
 }
 
-/// A transaction that was named.
-enum Named {
-    Position(Position),
-    Lsn(Lsn),
-    Id(u32),
-}
-
 struct Nearest<'a>(&'a Option<Timestamp>, &'a Option<Timestamp>);
 
 // === impl Catalogue ===
@@ -127,16 +131,14 @@ impl Catalogue {
     #[must_use]
     pub fn new(mut bases: Vec<Base>, mut pieces: BTreeMap<Reign, Vec<Piece>>, began: BTreeMap<Reign, Began>) -> Self {
         bases.sort_by(|a, b| (a.manifest.at, &a.id).cmp(&(b.manifest.at, &b.id)));
-        let mut line: Vec<Piece> = Vec::new();
+        let (mut line, mut cuts) = (Vec::new(), BTreeMap::new());
         // From the newest backwards: each epoch says after which piece of an older one it goes on.
         let (mut next, mut last, mut cut) = (pieces.keys().next_back().copied(), None, None::<Position>);
         while let Some(reign) = next {
             let of_reign = pieces.remove(&reign).unwrap_or_default();
             let counts = |piece: &Piece| last.is_none_or(|last| piece.number <= last);
-            line.extend(of_reign.into_iter().filter(counts).rev().map(|mut piece| {
-                piece.reaches = cut.as_ref().map_or_else(|| piece.reaches.clone(), |cut| up_to(&piece.reaches, cut));
-                piece
-            }));
+            line.extend(of_reign.into_iter().filter(counts).rev());
+            cuts.extend(cut.clone().map(|cut| (reign, cut)));
             let own = began.get(&reign);
             let follows = own.and_then(|own| own.follows).filter(|(older, _)| *older < reign);
             cut = own.map(|own| own.position.clone()).or(cut);
@@ -144,7 +146,12 @@ impl Catalogue {
             last = follows.map(|(_, number)| number);
         }
         line.reverse();
-        Self { bases, line, began }
+        let empty = Self { bases, began, cuts, ..Self::default() };
+        Self { line: line.into_iter().map(|piece| empty.cut(piece)).collect(), ..empty }.with_breaks()
+    }
+
+    fn with_breaks(self) -> Self {
+        Self { breaks: (0..self.line.len()).filter(|place| !matches!(self.join(*place), Join::Goes)).collect(), ..self }
     }
 
     /// All bases that were finished, oldest first.
@@ -316,7 +323,7 @@ impl Catalogue {
             Named::Id(id) => {
                 return self.line.iter().position(|piece| piece.ended.iter().any(|(first, last)| (*first..=*last).contains(id)));
             }
-            named => self.line.partition_point(|piece| !named.is_in(&piece.reaches)),
+            named => self.search(|piece| !named.is_in(&piece.reaches)).place,
         };
         (place < self.line.len()).then_some(place)
     }
@@ -330,7 +337,7 @@ impl Catalogue {
             let before = &self.line[before];
             let first = || self.began.get(&piece.reign).and_then(|began| began.follows);
             if piece.reign == before.reign {
-                piece.number == before.number + 1
+                piece.number == before.number + 1 || self.omitted.contains_key(&index)
             } else {
                 piece.number == 1 && first() == Some((before.reign, before.number))
             }
@@ -338,9 +345,14 @@ impl Catalogue {
         if follows { Join::Goes } else { Join::Hole }
     }
 
+    /// The first piece with something that the base lacks.
+    fn first_new(&self, base: &Base) -> sparse::Found {
+        self.search(|piece| has(&base.manifest.position, &self.reaches(piece)))
+    }
+
     fn reach(&self, base: &Base) -> Reach {
         let Manifest { position, at, .. } = &base.manifest;
-        let first = self.line.partition_point(|piece| has(position, &self.reaches(piece)));
+        let first = self.first_new(base).place;
         let (strays, goes_on) = match self.line.get(first).map(|piece| (piece, self.join(first))) {
             None | Some((_, Join::Hole)) => (false, false),
             Some((piece, Join::Anew(after))) if !has(position, &self.whole(piece, after.clone())) => (false, false),
@@ -350,23 +362,21 @@ impl Catalogue {
                 (!is_on, is_on)
             }
         };
-        let mut end = first;
-        if goes_on {
-            end += 1;
-            while end < self.line.len() && matches!(self.join(end), Join::Goes) {
-                end += 1;
-            }
-        }
+        let end = if goes_on { self.breaks.iter().copied().find(|end| *end > first).unwrap_or(self.line.len()) } else { first };
         let to = end.checked_sub(1).map_or(*at, |last| self.line[last].complete.max(*at));
         Reach { first, end, span: Span { from: *at, to }, strays }
     }
 
     /// Log files are brought back whole: where the first piece begins in the middle of one, those before it are needed, too.
     pub(crate) fn file_start(&self, first: usize) -> usize {
-        let mut extents = self.line[first..].iter().flat_map(|piece| &piece.extents);
-        let Some(middle) = extents.next().filter(|extent| extent.offset > 0) else { return first };
-        let begins = |piece: &Piece| piece.extents.iter().any(|extent| extent.file == middle.file && extent.offset == 0);
+        let Some(file) = self.continued_file(first) else { return first };
+        let begins = |piece: &Piece| piece.extents.iter().any(|extent| extent.file == file && extent.offset == 0);
         self.line[..first].iter().rposition(begins).unwrap_or(first)
+    }
+
+    fn continued_file(&self, first: usize) -> Option<&str> {
+        let extent = self.line[first..].iter().flat_map(|piece| &piece.extents).next()?;
+        (extent.offset > 0).then_some(&extent.file)
     }
 
     fn plan(&self, base: &Base, reach: &Reach, end: usize, wish: &Wish) -> Plan {
@@ -377,7 +387,7 @@ impl Catalogue {
         if let Some(last) = pieces.last_mut() {
             last.reaches = self.reaches(last);
         }
-        let ended = pieces.iter().map(|piece| piece.reign).filter_map(|reign| {
+        let ended = pieces.chunk_by(|a, b| a.reign == b.reign).map(|epoch| epoch[0].reign).filter_map(|reign| {
             let next = self.line.iter().find(|piece| piece.reign > reign)?;
             Some((reign, self.began.get(&next.reign)?.position.clone()))
         });
@@ -388,47 +398,6 @@ impl Catalogue {
             pieces,
             wish: wish.clone(),
             reaches: held.unwrap_or_else(|| base.manifest.position.clone()),
-        }
-    }
-}
-
-// === impl Named ===
-
-impl Named {
-    /// As the engine of `like` names transactions.
-    fn read(text: &str, like: &Position) -> Result<Self, String> {
-        let text = text.trim();
-        let read = match like {
-            Position::Mysql(_) => text.parse::<GtidSet>().ok().map(Position::Mysql).map(Self::Position),
-            Position::Mariadb(_) => text.parse::<MariadbGtids>().ok().map(Position::Mariadb).map(Self::Position),
-            Position::Postgres(_) => text.parse().map(Self::Id).or_else(|_| text.parse().map(Self::Lsn)).ok(),
-        };
-        let example = match like {
-            Position::Mysql(_) => "3e11fa47-71ca-11e1-9e33-c80aa9429562:23",
-            Position::Mariadb(_) => "0-1-4711",
-            Position::Postgres(_) => "4711 (its id) or 0/3000110 (an LSN)",
-        };
-        let named =
-            read.filter(|named| !matches!(named, Self::Position(position) if position.is_empty() || Gtid::read(text).is_none()));
-        named.ok_or_else(|| {
-            Reason::InvalidRequest.tag(format!(
-                "'{text}' names no transaction, or several: give the first one to leave out, for example, {example}"
-            ))
-        })
-    }
-
-    /// Whether a copy at `position` has it.
-    fn is_held(&self, position: &Position) -> bool {
-        if let Self::Position(named) = self { has(position, named) } else { self.is_in(position) }
-    }
-
-    /// Whether it is among what the log says.
-    fn is_in(&self, position: &Position) -> bool {
-        match (self, position) {
-            (Self::Position(named), position) => position.contains(named),
-            (Self::Lsn(named), Position::Postgres(wal)) => wal.lsn >= *named,
-            // Ids do not say when a transaction ended.
-            _ => false,
         }
     }
 }

@@ -30,7 +30,7 @@ pub fn due(catalogue: &Catalogue, names: &[BaseId], cutoff: Timestamp, is_archiv
     Expired { bases, log_before }
 }
 
-fn first_young(line: &[Piece], cutoff: Timestamp) -> Option<usize> {
+pub(crate) fn first_young(line: &[Piece], cutoff: Timestamp) -> Option<usize> {
     let first = line.iter().position(|piece| piece.complete >= cutoff)?;
     // The pieces of a backlog repeat the time of the piece before them, although their transactions are younger.
     Some(first - line[..first].windows(2).rev().take_while(|pair| pair[0].complete == pair[1].complete).count())

@@ -166,6 +166,7 @@ pub(crate) mod name {
     pub(crate) const EPOCHS: &str = "epochs";
     pub(crate) const LOG: &str = "log";
     pub(crate) const INDEX: &str = "index";
+    pub(crate) const SUMMARY: &str = "summary";
     pub(crate) const DRILLS: &str = "drills";
 
     pub(crate) fn drill(number: u64) -> String {

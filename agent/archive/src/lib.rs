@@ -5,6 +5,7 @@
 //!                               /epochs/<epoch>.json        where the epoch began: what older ones have beyond it never counted
 //!                               /log/<epoch>/<number>       new bytes of the server's own log files, one header each
 //!                               /index/<epoch>/<from>-<to>  the headers of many pieces, so that nobody reads them one by one
+//!                               /summary/<number>-<random>  a few headers that stand for all indexes; only a cache
 //!                               /base/<time>-<random>/manifest.json, part/<number>, verified.json
 //!                               /base2/<time>-<random>-full|incr/…   the same names, in the format of [`paged`]
 //!                               /drills/<time>.json         the outcome of a restore drill
@@ -38,6 +39,7 @@ pub mod schedule;
 mod seal;
 mod ship;
 mod store;
+mod summary;
 mod tail;
 mod wal;
 pub mod wal_edit;
@@ -52,7 +54,7 @@ pub use layout::{BaseId, Began, Extent, Founding, Manifest, Piece, Reign, Verifi
 pub use limits::Limits;
 pub use lineage::has;
 pub use lives::{Answer, Whose};
-pub use place::{Disposable, Life, Log, Place, Progress, Told};
+pub use place::{Disposable, Life, Log, Outline, Overview, Place, Progress, Told};
 pub use retention::Keep;
 pub use schedule::Schedule;
 pub use seal::Key;

@@ -7,7 +7,9 @@ mod expire;
 mod key;
 mod life;
 mod log;
+mod outline;
 mod pieces;
+mod summaries;
 pub(crate) mod writers;
 
 use std::collections::BTreeMap;
@@ -24,8 +26,9 @@ use crate::paged::chain::restorable;
 use crate::store::Store;
 
 pub use dispose::Disposable;
-pub use life::Life;
+pub use life::{Life, Overview};
 pub use log::Log;
+pub use outline::Outline;
 
 /// Parts that come down at once. Each takes up to 32 MiB of memory.
 const DOWN: usize = 6;
@@ -96,7 +99,8 @@ impl Place {
         }
     }
 
-    /// Everything that is known of this founding, from names and headers alone: no key is needed.
+    /// Everything that is known of this founding, from names and headers alone: no key is needed. It holds every piece header,
+    /// which can take gigabytes: prefer [`Place::outline`].
     ///
     /// # Errors
     ///
@@ -121,7 +125,7 @@ impl Place {
     async fn catalogue_of(&self, bases: Vec<Base>) -> Result<Catalogue, Error> {
         let began = self.epochs().await?;
         let mut pieces = BTreeMap::new();
-        for reign in self.store.folders(name::LOG).await?.iter().filter_map(|folder| folder.parse::<Reign>().ok()) {
+        for reign in self.reigns().await? {
             pieces.insert(reign, self.pieces(reign).await?);
         }
         Ok(Catalogue::new(bases, pieces, began))

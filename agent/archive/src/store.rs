@@ -8,6 +8,7 @@
 mod counted;
 mod diagnosis;
 mod http;
+mod numbered;
 mod options;
 mod progress;
 #[cfg(test)]

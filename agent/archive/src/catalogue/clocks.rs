@@ -83,7 +83,7 @@ impl Catalogue {
 }
 
 /// What the primary's clock said.
-fn clock(piece: &Piece) -> Timestamp {
+pub(super) fn clock(piece: &Piece) -> Timestamp {
     piece.complete.checked_sub(SignedDuration::from_secs(piece.behind_s.into())).unwrap_or(Timestamp::MIN)
 }
 

@@ -1,9 +1,8 @@
 //! Lists and deletes the objects that are past the disposal deadline. It touches only names that Regent writes.
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
 
-use super::{MANY, Place};
+use super::Place;
 use crate::disposal;
 use crate::error::Error;
 use crate::layout::{BaseId, Piece, Reign, name};
@@ -24,34 +23,42 @@ pub struct Disposable {
     /// Manifests and indexes.
     listings: Vec<String>,
     data: Vec<String>,
+    /// Pieces by number: there can be millions.
+    pieces: Vec<(Reign, Vec<u64>)>,
 }
 
 impl Disposable {
     /// Whether there is nothing to delete.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.listings.is_empty() && self.data.is_empty()
+        self.listings.is_empty() && self.data.is_empty() && self.log_objects == 0
     }
 }
 
 impl Place {
     /// Finds the objects of [`disposal::due`], and changes nothing.
     pub async fn disposable(&self, cutoff: Timestamp, is_archiving: bool) -> Result<Disposable, Error> {
-        let (names, catalogue) = (self.base_names().await?, self.catalogue().await?);
-        let due = disposal::due(&catalogue, &names, cutoff, is_archiving);
+        let (names, mut outline) = (self.base_names().await?, self.outline().await?);
+        outline.open_needed(|catalogue| catalogue.needed_for_disposal(cutoff)).await?;
+        let catalogue = &outline.catalogue;
+        let due = disposal::due(catalogue, &names, cutoff, is_archiving);
         let leaves_bases = catalogue.bases().iter().any(|base| !due.bases.contains(&base.id));
         let mut found = Disposable { leaves_bases, ..Disposable::default() };
         for base in due.bases {
             self.add_base(&mut found, base).await?;
         }
-        let Some((bound, last)) = due.log_before.zip(catalogue.line().last()) else { return Ok(found) };
-        let reigns = self.store.folders(name::LOG).await?;
-        for reign in reigns.iter().filter_map(|folder| folder.parse::<Reign>().ok()).filter(|reign| *reign <= bound.0) {
+        let Some((bound, last)) = due.log_before.zip(catalogue.line().last().cloned()) else { return Ok(found) };
+        for reign in self.reigns().await?.into_iter().filter(|reign| *reign <= bound.0) {
             let before = if reign == bound.0 { bound.1 } else { u64::MAX };
             let is_open = reign == last.reign && before <= last.number;
             let kept = self.add_log(&mut found, (reign, before), is_open, cutoff).await?;
+            outline.open_needed(|_| vec![(reign, kept)]).await?;
             let stays = |piece: &&Piece| piece.reign == reign && piece.number >= kept;
-            found.log_since = found.log_since.or_else(|| catalogue.line().iter().find(stays).map(|piece| piece.complete));
+            found.log_since = found.log_since.or_else(|| Some(outline.catalogue.line().iter().find(stays)?.complete));
+        }
+        // No archiver may be left to remove the summary of an archive that is gone.
+        if found.log_since.is_none() {
+            found.listings.extend(self.summary_names().await?.into_iter().map(|(_, name)| name));
         }
         Ok(found)
     }
@@ -61,7 +68,11 @@ impl Place {
         for name in &found.listings {
             self.store.delete(name).await?;
         }
-        stream::iter(&found.data).map(|name| self.store.delete(name)).buffered(MANY).try_collect().await
+        self.store.delete_all(found.data.clone()).await?;
+        for (reign, numbers) in &found.pieces {
+            self.delete_pieces(*reign, numbers).await?;
+        }
+        Ok(())
     }
 
     async fn add_base(&self, found: &mut Disposable, base: BaseId) -> Result<(), Error> {
@@ -94,12 +105,7 @@ impl Place {
     ) -> Result<u64, Error> {
         let indexes = self.index_ranges(reign).await?;
         let before = whole_indexes(&indexes, before, is_open);
-        let folder = format!("{}/{reign}", name::LOG);
-        let due = |(file, bytes): (String, u64)| {
-            let number: u64 = file.parse().ok()?;
-            (number < before && format!("{folder}/{file}") == name::piece(reign, number)).then_some((number, bytes))
-        };
-        let pieces: Vec<(u64, u64)> = self.store.list(&folder, None).await?.into_iter().filter_map(due).collect();
+        let pieces = self.store.numbered_before(&format!("{}/{reign}", name::LOG), before).await?;
         // The catalog omits what a former primary archived after it was replaced.
         if let Some((newest, _)) = pieces.last()
             && self.header(reign, *newest).await?.complete >= cutoff
@@ -108,11 +114,9 @@ impl Place {
         }
         let indexes = indexes.into_iter().filter(|(_, last)| *last < before);
         found.listings.extend(indexes.map(|(first, last)| name::index(reign, first, last)));
-        for (number, bytes) in pieces {
-            found.data.push(name::piece(reign, number));
-            found.log_objects += 1;
-            found.bytes += bytes;
-        }
+        found.log_objects += pieces.len() as u64;
+        found.bytes += pieces.iter().map(|(_, bytes)| bytes).sum::<u64>();
+        found.pieces.push((reign, pieces.into_iter().map(|(number, _)| number).collect()));
         Ok(before)
     }
 }

@@ -1,8 +1,9 @@
-//! The backups of one data incarnation. A busy server's archive headers take 200 MB, so only one incarnation's are in memory at a
-//! time.
+//! The backups of one data incarnation, as retention sees them.
+
+use jiff::Timestamp;
 
 use super::Place;
-use crate::catalogue::{Base, Catalogue};
+use crate::catalogue::{Base, Catalogue, Span};
 use crate::error::Error;
 use crate::layout::BaseId;
 use crate::retention::{Expired, Spans};
@@ -18,6 +19,26 @@ pub struct Life {
     pub bases: Vec<Base>,
 }
 
+/// What a listing shows of one data incarnation.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Overview {
+    /// See [`Catalogue::bases`].
+    pub bases: Vec<Base>,
+    /// See [`Catalogue::window`].
+    pub window: Vec<Span>,
+    /// The time of the newest archived WAL or binlog.
+    pub log_end: Option<Timestamp>,
+    /// The size of the archived WAL or binlog in the repository.
+    pub log_bytes: u64,
+}
+
+impl From<&Catalogue> for Overview {
+    fn from(catalogue: &Catalogue) -> Self {
+        let log_end = catalogue.line().last().map(|piece| piece.complete);
+        Self { bases: catalogue.bases().to_vec(), window: catalogue.window(), log_end, log_bytes: catalogue.log_bytes() }
+    }
+}
+
 // === impl Life ===
 
 impl Life {
@@ -31,8 +52,22 @@ impl Life {
         Ok(Self { place, names, bases })
     }
 
-    /// Reads the log's headers, has `see` look at what they make, and forgets them. Returns what is not kept any more; `goes_on`: these are
-    /// the data that the cluster has.
+    /// Returns what there is and what has expired, and updates the archive's summary. `goes_on` says that these are the
+    /// cluster's current data.
+    ///
+    /// # Errors
+    ///
+    /// The repository cannot be read.
+    pub async fn survey(&self, spans: &Spans, goes_on: bool) -> Result<(Overview, Expired), Error> {
+        let outline = self.place.outline_of(self.bases.clone()).await?;
+        // A full repository refuses the upload, and needs expiry most.
+        if let Err(error) = outline.save().await {
+            tracing::warn!(%error, "Cannot replace the archive summary: planning a restore may take longer");
+        }
+        Ok((Overview::from(&outline.catalogue), spans.expired(&outline.catalogue, &self.names, goes_on)))
+    }
+
+    /// Like [`Life::survey`], but it writes nothing, and shows `see` every piece header. That can take gigabytes.
     ///
     /// # Errors
     ///

@@ -14,16 +14,26 @@ const HEADER: u64 = 16 << 10;
 // === impl Place ===
 
 impl Place {
+    /// The epochs that have a folder in the archive, in order.
+    pub(super) async fn reigns(&self) -> Result<Vec<Reign>, Error> {
+        Ok(self.store.folders(name::LOG).await?.iter().filter_map(|folder| folder.parse().ok()).collect())
+    }
+
+    /// The first piece, last piece and size of each index of an epoch, in order.
+    pub(super) async fn indexes(&self, reign: Reign) -> Result<Vec<(u64, u64, u64)>, Error> {
+        let parse = |(name, bytes): &(String, u64)| {
+            let (first, last) = name.split_once('-')?;
+            Some((first.parse().ok()?, last.parse().ok()?, *bytes))
+        };
+        Ok(self.store.list(&format!("{}/{reign}", name::INDEX), None).await?.iter().filter_map(parse).collect())
+    }
+
     /// The headers of an epoch's pieces, oldest first, as they were stored.
     pub(super) async fn pieces(&self, reign: Reign) -> Result<Vec<Piece>, Error> {
         let folder = format!("{}/{reign}", name::INDEX);
         let read = |(name, _): (String, u64)| {
             let name = format!("{folder}/{name}");
-            async move {
-                let sealed = self.store.get(&name).await?;
-                let text = seal::open(&sealed, None).map_err(|why| Error::damaged(&name, why))?;
-                serde_json::from_slice::<Vec<Piece>>(&text).map_err(|error| Error::damaged(&name, error))
-            }
+            async move { parse_index(&name, &self.store.get(&name).await?) }
         };
         let indexes = self.store.list(&folder, None).await?;
         let last = last_indexed(&indexes);
@@ -32,8 +42,7 @@ impl Place {
         while let Some(some) = indexed.try_next().await? {
             // Indexes of earlier releases overlap where the answer to an upload was lost.
             let known = pieces.last().map_or(0, |piece| piece.number);
-            // There are 17,000 a day.
-            pieces.extend(some.into_iter().filter(|piece| piece.number > known).map(Piece::tight));
+            pieces.extend(some.into_iter().filter(|piece| piece.number > known));
         }
         pieces.extend(self.behind(reign, last.as_deref()).await?);
         Ok(pieces)
@@ -41,15 +50,19 @@ impl Place {
 
     /// The headers of an epoch's newest pieces, which are in no index yet.
     pub(crate) async fn loose(&self, reign: Reign) -> Result<Vec<Piece>, Error> {
-        let indexes = self.store.list(&format!("{}/{reign}", name::INDEX), None).await?;
-        self.behind(reign, last_indexed(&indexes).as_deref()).await
+        let indexed = self.indexes(reign).await?.last().map(|(_, last, _)| *last);
+        let rest = self.store.numbered_after(&format!("{}/{reign}", name::LOG), indexed).await?;
+        self.find_headers(reign, rest.into_iter().map(|(number, _)| number).collect()).await
     }
 
     async fn behind(&self, reign: Reign, last: Option<&str>) -> Result<Vec<Piece>, Error> {
         let names = self.store.list(&format!("{}/{reign}", name::LOG), last).await?;
-        let numbers = names.iter().filter_map(|(name, _)| name.parse::<u64>().ok());
+        self.find_headers(reign, names.iter().filter_map(|(name, _)| name.parse().ok()).collect()).await
+    }
+
+    pub(super) async fn find_headers(&self, reign: Reign, numbers: Vec<u64>) -> Result<Vec<Piece>, Error> {
         // A disposal may delete a piece after it was listed.
-        let headers = stream::iter(numbers).map(|number| self.find_header(reign, number)).buffered(MANY);
+        let headers = stream::iter(numbers).map(|number| self.find_header(reign, number)).buffered(2 * MANY);
         Ok(headers.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
     }
 
@@ -92,10 +105,9 @@ impl Place {
 
     /// The number of an epoch's newest piece.
     pub(crate) async fn last_piece(&self, reign: Reign) -> Result<Option<u64>, Error> {
-        let indexes = self.store.list(&format!("{}/{reign}", name::INDEX), None).await?;
-        let indexed = last_indexed(&indexes);
-        let rest = self.store.list(&format!("{}/{reign}", name::LOG), indexed.as_deref()).await?;
-        Ok(rest.last().map(|(name, _)| name.clone()).or(indexed).and_then(|number| number.parse().ok()))
+        let indexed = self.indexes(reign).await?.last().map(|(_, last, _)| *last);
+        let rest = self.store.numbered_after(&format!("{}/{reign}", name::LOG), indexed).await?;
+        Ok(rest.last().map(|(number, _)| *number).or(indexed))
     }
 
     /// Stores the headers of pieces that follow each other in one epoch, so that nobody must read them one by one.
@@ -106,6 +118,12 @@ impl Place {
         let sealed = seal::seal(&text, None).map_err(|error| Error::damaged(&name, error))?;
         self.store.put(&name, sealed).await
     }
+}
+
+pub(super) fn parse_index(name: &str, sealed: &[u8]) -> Result<Vec<Piece>, Error> {
+    let text = seal::open(sealed, None).map_err(|why| Error::damaged(name, why))?;
+    let pieces: Vec<Piece> = serde_json::from_slice(&text).map_err(|error| Error::damaged(name, error))?;
+    Ok(pieces.into_iter().map(Piece::tight).collect())
 }
 
 /// The number of the last piece that an index names, as it stands in its name.

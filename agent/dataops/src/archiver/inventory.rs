@@ -54,7 +54,7 @@ impl Inventory {
         let first = bases.first().map_or(now, |first| begin.max(*first));
         (self.planned, self.made) = kept.schedule.as_ref().map_or((0, 0), |schedule| schedule.kept(first, now, &bases));
         self.gaps = gaps(&self.own, ms(begin));
-        self.untried = untried(own.bases, now).unwrap_or_default();
+        self.untried = untried(&own.bases, now).unwrap_or_default();
     }
 
     fn take(&mut self, overview: &Overview, founding: &str) {

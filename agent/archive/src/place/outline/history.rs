@@ -1,0 +1,174 @@
+//! Generates backup histories for tests, with every irregularity that an archive can have.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use proptest::prelude::*;
+use regent_core::position::{Lsn, Position, WalPosition};
+use regent_core::{EngineKind, Epoch};
+
+use crate::layout::name;
+use crate::{BaseId, Began, Extent, Manifest, Piece, Place, Reign};
+
+/// Pieces in an index, and in a log file.
+const INDEXED: usize = 4;
+const FILE: u64 = 21;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Step {
+    /// So many pieces, each with so many transactions and seconds. No seconds make a backlog.
+    Archive(u64, u64, i64),
+    /// A base backup that is so many transactions ahead of the archive.
+    Base(i64),
+    /// So many transactions are never archived.
+    Gap(u64),
+    /// A failover to this server discards so many transactions, and so many whole pieces.
+    Failover(u32, u64, u64),
+    ClockBack(i64),
+    /// An upload whose answer was lost: the next index covers the same pieces again.
+    Overlap,
+}
+
+pub(super) fn steps() -> impl Strategy<Value = Vec<Step>> {
+    let step = prop_oneof![
+        9 => (1..30_u64, 0..3_u64, 0..4_i64).prop_map(|(pieces, writes, seconds)| Step::Archive(pieces, writes, seconds)),
+        4 => (-9..4_i64).prop_map(Step::Base),
+        1 => (0..3_u64).prop_map(Step::Gap),
+        2 => (1..4_u32, prop_oneof![0..3_u64, 0..50_u64], 0..6_u64).prop_map(|(to, lost, cut)| Step::Failover(to, lost, cut)),
+        1 => prop_oneof![1..30_i64, 600..700_i64].prop_map(Step::ClockBack),
+        1 => Just(Step::Overlap),
+    ];
+    prop::collection::vec(step, 3..14)
+}
+
+pub(super) fn at(second: i64) -> Timestamp {
+    Timestamp::from_second(second).unwrap()
+}
+
+pub(super) struct History {
+    pub(super) place: Place,
+    pub(super) engine: EngineKind,
+    /// Every reading of the clock, and the name of every transaction.
+    pub(super) times: Vec<Timestamp>,
+    pub(super) transactions: Vec<String>,
+    /// The server of each epoch, and the last transaction before it.
+    epochs: Vec<(u32, u64)>,
+    written: u64,
+    number: u64,
+    clock: i64,
+    complete: i64,
+    after: Option<Position>,
+    unindexed: Vec<Piece>,
+}
+
+impl History {
+    pub(super) async fn new(place: Place, engine: EngineKind) -> Self {
+        let (times, transactions) = (vec![at(0)], vec!["nonsense".to_owned()]);
+        let (epochs, after, unindexed) = (vec![(1, 0)], Some(Position::empty(engine)), Vec::new());
+        let history = Self {
+            place,
+            engine,
+            times,
+            transactions,
+            epochs,
+            written: 9,
+            number: 0,
+            clock: 9000,
+            complete: 0,
+            after,
+            unindexed,
+        };
+        history.begin(None).await;
+        history
+    }
+
+    pub(super) async fn run(&mut self, steps: &[Step]) {
+        for step in steps {
+            match *step {
+                Step::Archive(pieces, writes, seconds) => {
+                    for _ in 0..pieces {
+                        self.clock += seconds;
+                        self.archive(writes).await;
+                    }
+                }
+                Step::Base(ahead) => {
+                    let position = self.position(self.written.saturating_add_signed(ahead));
+                    let id = BaseId::new(at(self.clock), u32::try_from(self.times.len()).unwrap());
+                    let manifest = Manifest::new(self.engine, position, at(self.clock));
+                    self.place.store.put_json(&name::manifest(&id), &manifest).await.unwrap();
+                    self.times.push(at(self.clock + 1));
+                }
+                Step::Gap(lost) => {
+                    self.written += lost;
+                    self.after = Some(self.position(self.written));
+                }
+                Step::Failover(server, lost, cut) => {
+                    let follows = (self.number > cut).then(|| (self.reign(), self.number - cut));
+                    (self.written, self.number, self.unindexed) = (self.written.saturating_sub(lost), 0, Vec::new());
+                    self.epochs.iter_mut().for_each(|(_, before)| *before = self.written.min(*before));
+                    self.epochs.push((server, self.written));
+                    self.begin(follows).await;
+                }
+                Step::ClockBack(seconds) => self.clock -= seconds,
+                Step::Overlap => self.place.store_index(&self.unindexed).await.unwrap(),
+            }
+        }
+    }
+
+    pub(super) fn reign(&self) -> Reign {
+        Reign { generation: 0, epoch: Epoch(self.epochs.len() as u64) }
+    }
+
+    async fn begin(&self, follows: Option<(Reign, u64)>) {
+        let (reign, position) = (self.reign(), self.position(self.written));
+        self.place.begin_epoch(&Began { reign, position, at: at(self.clock), member: reign.to_string(), follows }).await.unwrap();
+    }
+
+    async fn archive(&mut self, writes: u64) {
+        (self.number, self.written, self.complete) = (self.number + 1, self.written + writes, self.complete.max(self.clock));
+        // IDs have holes and wrap around. File names repeat in each epoch, which may begin in the middle of one.
+        let (id, place) = (u32::try_from(self.written * 3 % 200).unwrap(), self.number + self.epochs.len() as u64 - 2);
+        let extent = Extent { file: format!("log.{:04}", place / FILE), offset: place % FILE, bytes: 1 };
+        let piece = Piece {
+            reign: self.reign(),
+            number: self.number,
+            extents: Vec::from_iter((self.number != 45).then_some(extent)),
+            reaches: self.position(self.written),
+            complete: at(self.complete),
+            behind_s: u32::try_from(self.complete - self.clock).unwrap(),
+            after: self.after.take(),
+            ended: vec![(id, id)],
+            last: None,
+            stored: self.number,
+        };
+        let server = self.epochs.last().unwrap().0;
+        self.times.push(at(self.clock));
+        self.transactions.extend(match self.engine {
+            EngineKind::Mysql => vec![format!("{server:036}:{}", self.written)],
+            EngineKind::Mariadb => vec![format!("0-{server}-{}", self.written)],
+            EngineKind::Postgres => vec![id.to_string(), Lsn(self.written).to_string()],
+        });
+        let piece = piece.without_ancestors();
+        self.place.put_piece(&piece, (serde_json::to_string(&piece).unwrap() + "\n").into()).await.unwrap();
+        self.unindexed.push(piece);
+        if self.unindexed.len() == INDEXED {
+            self.place.store_index(&std::mem::take(&mut self.unindexed)).await.unwrap();
+        }
+    }
+
+    fn position(&self, written: u64) -> Position {
+        let ends = || self.epochs.iter().skip(1).map(|(_, before)| *before);
+        let ranges = self.epochs.iter().zip(ends().chain([written])).filter(|((_, before), end)| *before < written.min(*end));
+        let last: BTreeMap<u32, u64> = ranges.map(|((server, _), end)| (*server, written.min(end))).collect();
+        let text = |one: fn((&u32, &u64)) -> String| last.iter().map(one).collect::<Vec<_>>().join(",");
+        match self.engine {
+            EngineKind::Mysql => Position::Mysql(text(|(server, last)| format!("{server:036}:1-{last}")).parse().unwrap()),
+            EngineKind::Mariadb => Position::Mariadb(text(|(server, last)| format!("0-{server}-{last}")).parse().unwrap()),
+            EngineKind::Postgres => {
+                let ancestors: Vec<(u32, Lsn)> = (1..).zip(ends().filter(|end| *end <= written).map(Lsn)).collect();
+                let timeline = ancestors.last().map_or(1, |(timeline, _)| timeline + 1);
+                Position::Postgres(WalPosition { timeline, lsn: Lsn(written), ancestors })
+            }
+        }
+    }
+}
