@@ -8,6 +8,7 @@ pub mod config;
 pub mod disk_reserve;
 pub mod external;
 pub mod logs;
+pub mod own_binary;
 pub mod pod;
 pub mod ports;
 pub mod random;

@@ -52,7 +52,7 @@ impl Drop for ArchiverProcess {
 }
 
 fn spawn(config: &PathBuf) -> std::io::Result<Child> {
-    Command::new(std::env::current_exe()?).arg("archive").arg("--beside").arg("--config").arg(config).spawn()
+    Command::new(regent_node::own_binary::path()).arg("archive").arg("--beside").arg("--config").arg(config).spawn()
 }
 
 fn watch(mut child: Child, stopped: &AtomicBool) {

@@ -135,7 +135,7 @@ impl Running {
         let args = wanted.args();
         tracing::info!(?args, "Starting a restore");
         let said = create_shared(&home.join(SAID)).with_context(|| format!("cannot write in {}", home.display()))?;
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = Command::new(regent_node::own_binary::path());
         command.arg("restore").args(words).arg("--beside").arg("--bound-to").arg(std::process::id().to_string());
         command.args(args).stdin(Stdio::null()).stdout(said.try_clone()?).stderr(said);
         Ok(Self { id: wanted.id, child: command.spawn().context("cannot start `regent restore`")? })
