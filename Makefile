@@ -24,11 +24,11 @@ NAME    ?=
 BUILD   ?= demo
 
 CHAOS := target/release/regent-chaos
-MAIN := demo up down build image check test test-all scenarios scenario bench help-all
+MAIN := demo up down build dist image check test test-all scenarios scenario bench help-all
 # Every integration test but those of single engines, which start a hundred clusters.
 QUICK_TESTS := $(filter-out mysql mariadb postgres,$(sort $(basename $(notdir \
 	$(patsubst %/main.rs,%,$(wildcard $(foreach dir,* */*,$(dir)/tests/*.rs $(dir)/tests/*/main.rs)))))))
-SHELLCHECKED := benches/sampler.sh charts/tests/cluster/console.sh agent/console/build.sh .ci/cache .ci/run .ci/seed $(addprefix chaos/,console/prepare.sh data/run.sh manual/machines.sh manual/run.sh pods/keycloak.sh pods/run.sh proxy/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
+SHELLCHECKED := benches/retention/run.sh benches/backup/run.sh $(wildcard packaging/*.sh) benches/sampler.sh charts/tests/cluster/console.sh agent/console/build.sh .ci/cache .ci/run .ci/seed $(addprefix chaos/,console/prepare.sh data/run.sh rootfs/installed.sh manual/fresh.sh manual/machines.sh manual/run.sh pods/keycloak.sh pods/run.sh proxy/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
@@ -149,6 +149,14 @@ restore-soak: ROUNDS = 50
 restore-soak: build ## inject ROUNDS=50 repository, server and archiver faults on ENGINE, each followed by PITR to a random time
 	@$(CHAOS) restore-soak --engine $(ENGINE) --profile $(PROFILE) --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
+.PHONY: backup-bench
+backup-bench: $(if $(REGENT_BIN),,build) ## compare backups and restores of SIZES_MB='1000 10000' with ENGINE's usual tool (root; 40 GB of disk)
+	@REGENT_BIN='$(or $(REGENT_BIN),target/release/regent)' REPORT='$(REPORT)' benches/backup/run.sh $(ENGINE) $(ARGS)
+
+.PHONY: retention-bench
+retention-bench: $(if $(REGENT_BIN),,build) ## measure the archiver and restore planning with DAYS=90 of archive on STORE=s3|directory (root)
+	@REGENT_BIN='$(or $(REGENT_BIN),target/release/regent)' REPORT='$(REPORT)' benches/retention/run.sh $(ENGINE) $(ARGS)
+
 restore-measure: build ## measure backup overhead on ENGINE, and the RPO when all members are lost (ARGS='--mib 4096')
 	@$(CHAOS) restore-measure --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
 
@@ -247,6 +255,13 @@ archive-s3: ## archive the WAL or binlog to a real S3 server (SeaweedFS) across 
 
 image: ## build Regent's image for ARCH without a container builder, and print the archive's path
 	@chaos/kube/image.sh $(if $(ARCH),--arch $(ARCH)) $(ARGS)
+
+.PHONY: dist install-demo
+dist: ## build the .deb, .rpm, tarball, image and charts for ARCH into target/dist (PROGRAMS=dir packages existing binaries)
+	@packaging/dist.sh $(if $(ARCH),--arch $(ARCH)) $(if $(PROGRAMS),--programs '$(PROGRAMS)') $(ARGS)
+
+install-demo: $(if $(PROGRAMS),,build-demo) ## install the .deb on three fresh ENGINE machines, kill the primary, upgrade and remove it (root)
+	@chaos/manual/fresh.sh --programs '$(or $(PROGRAMS),target/$(BUILD))' $(ENGINE) test_packages.py -s $(ARGS)
 
 .PHONY: scenario scenarios plan
 # ENGINE has a default for the demos. A scenario runs on all of its engines unless ENGINE is given.

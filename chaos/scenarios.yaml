@@ -76,6 +76,15 @@ rows:
     needs: [root, micromamba]
     seconds: 150
     run: chaos/manual/run.sh test_units.py
+  - name: packages/install
+    needs: [root]
+    seconds: 270
+    run: chaos/manual/fresh.sh $ENGINE test_packages.py
+  - name: packages/lint
+    engines: [postgres]
+    needs: [root]
+    seconds: 180
+    run: . chaos/kube/debug-image.sh; use_debug_image .; packaging/check.sh
   - name: manual/install
     engines: [postgres]
     needs: [root, micromamba]
@@ -203,6 +212,10 @@ rows:
     needs: [root]
     seconds: 180
     run: SIZES_MB=500 benches/backup/run.sh $ENGINE
+  - name: retention-benchmark
+    needs: [root]
+    seconds: 90
+    run: DAYS=8 benches/retention/run.sh $ENGINE
   - name: data/physical
     needs: [root, micromamba]
     seconds: 300

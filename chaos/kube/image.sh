@@ -83,13 +83,11 @@ fill() {
   chmod 1777 "$1/tmp"
   for file in regent regentctl regent-controller; do
     if [ "$file" = regent-controller ] && [ ! -e "$top/controller/Cargo.toml" ]; then continue; fi
-    if [ -n "$programs" ]; then
-      add_libraries "$built/$file" "$1"
-    elif readelf -l "$built/$file" | grep -q INTERP; then
-      fail "$built/$file is not static"
-    fi
     install -m 755 "$built/$file" "$1/$file"
-    [ -z "$programs" ] || strip --strip-debug "$1/$file"
+    [[ $(readelf -l "$built/$file") == *INTERP* ]] || continue
+    [ -n "$programs" ] || fail "$built/$file is not static"
+    add_libraries "$built/$file" "$1"
+    strip --strip-debug "$1/$file"
   done
   install -m 644 "$top/LICENSE" "$1/LICENSE"
   printf 'root:x:0:0:root:/:/sbin/nologin\nnonroot:x:65532:65532:nonroot:/tmp:/sbin/nologin\n' >"$1/etc/passwd"

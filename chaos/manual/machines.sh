@@ -28,7 +28,7 @@ clean_up() {
 }
 
 # isolate PROGRAMS [ARGUMENT…]: runs the calling script again in new namespaces, and returns only there.
-# Sets $root, $work and $group. The network has no route to the outside.
+# Sets $root (to $machine_image, if the caller has one), $work and $group. The network has no route to the outside.
 isolate() {
   local program cgroups
   if [ -n "${REGENT_MACHINES:-}" ]; then
@@ -45,7 +45,7 @@ isolate() {
   done
   for program in ip curl; do command -v $program >/dev/null || "$repo/chaos/install.sh" iproute2 curl; done
   cgroups=$(findmnt -n -t cgroup2 -o TARGET | sed -n 1p) || failed 'systemd needs cgroup2, which is not mounted'
-  root=$(build_root)
+  root=${machine_image:-$(build_root)}
   work=$(mktemp -d "${TMPDIR:-/tmp}/regent-units.XXXXXX")
   group=$cgroups/$(basename "$work")
   export root work group REGENT_MACHINES=$work
@@ -57,19 +57,21 @@ isolate() {
 
 # boot NUMBER [HOSTNAME]: starts systemd on an overlay of $root. The disk survives a reboot.
 boot() {
-  local machine=$1 home=$work/m$1
-  mkdir -p "$home/disk/var/log/journal" "$home/work" "$home/root" "$group/m$machine"
+  local machine=$1 home=$work/m$1 unit
+  mkdir -p "$home"/disk/{var/log/journal,etc/systemd/system} "$home/work" "$home/root" "$group/m$machine"
   mountpoint -q "$home/root" || mount -t overlay -o "lowerdir=$root,upperdir=$home/disk,workdir=$home/work" overlay "$home/root"
   # All machines share one backup directory.
   mkdir -p "$home/root/var/backups/regent"
   mountpoint -q "$home/root/var/backups/regent" || mount --bind "$work/store" "$home/root/var/backups/regent"
   # Without a machine ID this would be a first boot, which enables every installed unit.
   [ -s "$home/root/etc/machine-id" ] || head -c 16 /dev/urandom | od -An -tx1 | tr -d ' \n' >"$home/root/etc/machine-id"
-  if ! grep -q '^postgres:' "$home/root/etc/passwd"; then
+  if ! grep -Eq '^(postgres|mysql):' "$home/root/etc/passwd"; then
     echo 'postgres:x:105:105::/var/lib/postgresql:/bin/sh' >>"$home/root/etc/passwd"
     echo 'postgres:x:105:' >>"$home/root/etc/group"
   fi
   echo "${2:-m$machine}" >"$home/root/etc/hostname"
+  # These units would change the kernel, which the host shares.
+  for unit in sysctl modules-load binfmt; do ln -sf /dev/null "$home/root/etc/systemd/system/systemd-$unit.service"; done
   cat >"$home/boot" <<'BOOT'
 echo $$ >"$2/cgroup.procs"
 exec unshare --mount --pid --fork --kill-child --net --uts --ipc --cgroup sh -ec '
@@ -97,4 +99,15 @@ BOOT
   ip link set "v$machine" master wire up
   nsenter --target "$pid" --net sh -c "ip link set lo up; ip address add $(address "$machine")/24 dev eth0; ip link set eth0 up"
   wait_for 60 "systemd on m$machine" "$home/console" on "$machine" systemctl is-active --quiet sysinit.target
+}
+
+# boot_hosts NAME…: boots machines 1, 2, 3… with these host names, which all of them resolve.
+boot_hosts() {
+  local machine other
+  mkdir "$work/hosts"
+  for machine in $(seq $#); do
+    boot "$machine" "${!machine}"
+    ln -s "../m$machine" "$work/hosts/${!machine}"
+    for other in $(seq $#); do echo "$(address "$other") ${!other}"; done >>"$work/m$machine/root/etc/hosts"
+  done
 }

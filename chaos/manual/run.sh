@@ -22,18 +22,13 @@ fi
 isolate "$programs" "$@"
 root=$postgres18:$root
 
-mkdir "$work/s3" "$work/hosts"
+mkdir "$work/s3"
 echo '{"identities":[{"name":"regent","credentials":[{"accessKey":"regent","secretKey":"only-for-tests"}],"actions":["Admin"]}]}' \
   >"$work/s3.json"
 weed server -s3 -dir="$work/s3" -ip="$(address 254)" -s3.config="$work/s3.json" -master.volumeSizeLimitMB=256 -volume.max=20 \
   -master.telemetry=false >"$work/s3/log" 2>&1 &
 
-hosts=([1]=db1 db2 db3 db4 app admin)
-for machine in "${!hosts[@]}"; do
-  boot "$machine" "${hosts[machine]}"
-  ln -s "../m$machine" "$work/hosts/${hosts[machine]}"
-  for other in "${!hosts[@]}"; do echo "$(address "$other") ${hosts[other]}"; done >>"$work/m$machine/root/etc/hosts"
-done
+boot_hosts db1 db2 db3 db4 app admin
 # Debian's package scripts, which create this user and its directories, have not run.
 on 5 systemd-sysusers --inline 'u haproxy' 2>/dev/null
 on 5 mkdir -p /var/lib/haproxy /run/haproxy

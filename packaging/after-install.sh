@@ -1,0 +1,15 @@
+#!/bin/sh
+# Restarts nothing. A package manager cannot know what the other members are doing, and a primary whose agent
+# finds no majority within the lease is fenced.
+set -e
+
+systemd-sysusers regent.conf
+[ -d /run/systemd/system ] || exit 0
+systemctl daemon-reload || true
+
+if systemctl is-active --quiet regent-agent.service; then
+  echo 'Regent keeps running its previous version. To finish an upgrade, run this on one member at a time, replicas first:'
+  echo '  systemctl kill -s KILL regent-agent && systemctl try-restart regent-archive'
+elif [ ! -e /etc/regent/regent.yaml ]; then
+  echo "To create a cluster, run 'regent init'. To join one, run the 'regent join' line that it printed."
+fi
