@@ -187,7 +187,8 @@ impl fmt::Display for EngineError {
 impl std::error::Error for EngineError {}
 
 /// The last lines of a tool's output that say something, in one.
-pub(crate) fn last_lines(tail: &str, count: usize) -> String {
+#[must_use]
+pub fn last_lines(tail: &str, count: usize) -> String {
     let lines: Vec<&str> = tail.lines().filter(|line| !line.trim().is_empty()).collect();
     lines[lines.len().saturating_sub(count)..].join(" | ")
 }

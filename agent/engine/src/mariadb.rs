@@ -15,6 +15,7 @@ mod hold;
 mod launch;
 mod marker;
 mod memory_tables;
+mod online_backup;
 mod passwords;
 mod proxy_lookups;
 mod proxy_protocol;
@@ -36,6 +37,7 @@ mod write;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex as StdMutex};
 
+pub use copy::POSITION_FILES;
 use receiver_activity::ReceiverActivity;
 use regent_core::EngineKind;
 use tokio::sync::Mutex;

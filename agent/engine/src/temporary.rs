@@ -72,6 +72,14 @@ pub trait TemporaryOps: Send + Sync {
     /// Any of it failed.
     async fn try_out(&self, deadline: Duration) -> Result<(), EngineError>;
 
+    /// Makes a streamed backup in the data directory ready for its first start.
+    ///
+    /// # Errors
+    /// The backup is incomplete or damaged.
+    async fn prepare_streamed(&self, _host: &dyn Host) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     /// Brings files of restored data to where the settings of this server want them; `only_look`: tells whether that can be done.
     ///
     /// # Errors

@@ -40,7 +40,7 @@ const SPARE_BYTES: u64 = 128 << 20;
 /// default of a second, clients of the primary would wait for that second.
 const LOOK_AT_REDO: &str = "--log-copy-interval=10";
 /// Where a copy was taken; the second name is that of MariaDB before 11.1.
-const POSITION_FILES: [&str; 2] = ["mariadb_backup_binlog_info", "xtrabackup_binlog_info"];
+pub const POSITION_FILES: [&str; 2] = ["mariadb_backup_binlog_info", "xtrabackup_binlog_info"];
 
 /// See [`crate::traits::Lifecycle::initialise`].
 pub(super) async fn initialise(host: &dyn Host, config: &Config, members: &[MemberId]) -> Result<(), EngineError> {
@@ -136,6 +136,14 @@ pub(super) async fn reclone(host: &dyn Host, config: &Config, donor: &Donor) -> 
     run(host, DOING, receive, COPY).await?;
     host.progress(0.8, "applying the redo log to the copy");
     // Fails on a stream that ended early: its last files are what this step reads first.
+    prepare(host, config, DOING, &target).await?;
+    external_files::place(host, config, DOING).await?;
+    host.progress(1.0, "the copy is complete");
+    Ok(())
+}
+
+/// Makes the output of `mariadb-backup` in `target` consistent by applying its redo log.
+pub(super) async fn prepare(host: &dyn Host, config: &Config, doing: &'static str, target: &Path) -> Result<(), EngineError> {
     let args = vec![
         // The size of the donor's pages and the like, as the tool has noted them.
         format!("--defaults-file={}/backup-my.cnf", target.display()),
@@ -144,10 +152,7 @@ pub(super) async fn reclone(host: &dyn Host, config: &Config, donor: &Donor) -> 
         format!("--target-dir={}", target.display()),
         format!("--tmpdir={}", config.run_dir.display()),
     ];
-    run(host, DOING, tool(Tool::MariadbBackup, args, COPY), COPY).await?;
-    external_files::place(host, config, DOING).await?;
-    host.progress(1.0, "the copy is complete");
-    Ok(())
+    run(host, doing, tool(Tool::MariadbBackup, args, COPY), COPY).await
 }
 
 /// Gives a copy that has no binlog yet the position at which it was taken.
@@ -170,7 +175,7 @@ pub(super) async fn take_position(sql: &mut Session, call: &Call, config: &Confi
 }
 
 /// The GTIDs in "binlog.000002\t1361\t0-1-7": empty where the donor had none.
-fn copied_at(line: &str) -> &str {
+pub(super) fn copied_at(line: &str) -> &str {
     line.trim_end_matches('\n').split('\t').nth(2).unwrap_or("").trim()
 }
 

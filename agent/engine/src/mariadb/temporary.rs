@@ -41,6 +41,10 @@ impl TemporaryOps for Mariadb {
         temporary::try_out(&mut *self.control(&call).await?, &call, OPEN).await
     }
 
+    async fn prepare_streamed(&self, host: &dyn Host) -> Result<(), EngineError> {
+        copy::prepare(host, &self.config, "prepare the streamed backup", &self.config.data_dir).await
+    }
+
     async fn place(&self, host: &dyn Host, only_look: bool) -> Result<(), EngineError> {
         temporary::place(host, &self.config, only_look).await
     }

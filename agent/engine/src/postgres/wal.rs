@@ -157,7 +157,7 @@ fn lsns(history: Vec<(u32, u64)>) -> Ancestors {
 }
 
 /// Finds the timeline of `lsn` on a standby, and tells whether there is a newer one that `lsn` has not reached.
-async fn locate(session: &mut Lease<'_>, lsn: Lsn) -> Result<(WalPosition, bool), EngineError> {
+pub(super) async fn locate(session: &mut Lease<'_>, lsn: Lsn) -> Result<(WalPosition, bool), EngineError> {
     if lsn.0 == 0 {
         return Ok((WalPosition::default(), false));
     }

@@ -21,13 +21,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+pub use isolation::holds_data;
 use isolation::{Isolated, Limits};
 use regent_core::server_settings::plain_name;
 use regent_core::{MemberId, Reason};
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{EngineError, Fault, Host, Renewal, Status};
 use regent_supervisor::protocol::{Ask, Done, Exited, Start};
-pub use tablespaces::redirect_wal;
+pub use tablespaces::{record as record_tablespaces, redirect_wal};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -113,7 +114,7 @@ impl TemporaryServer {
         let limits = Some(Limits::new(config.engine, &settings, database, supervisor));
         let engine = engine_of(config.engine, settings)?;
         let socket = run_dir.join("s");
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = Command::new(crate::own_binary::path());
         command.arg("supervise").arg("--bound-to").arg(std::process::id().to_string()).arg("--socket").arg(&socket);
         command.arg("--data-dir").arg(data_dir).arg("--run-dir").arg(&run_dir);
         command.args(supervisor.user.iter().flat_map(|user| ["--user", user]));

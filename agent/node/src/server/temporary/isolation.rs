@@ -162,7 +162,7 @@ fn links_out(data: &Path) -> anyhow::Result<Vec<(PathBuf, PathBuf)>> {
 }
 
 /// Users also link certificates, settings and log directories into a data directory. No temporary server writes to those.
-fn holds_data(path: &Path) -> bool {
+pub fn holds_data(path: &Path) -> bool {
     let top = path.iter().next().and_then(|top| top.to_str()).unwrap_or_default();
     let is_table = path.extension().is_some_and(|end| ["ibd", "MYD", "MYI", "MAD", "MAI"].iter().any(|known| end == *known));
     is_table || matches!(top, "base" | "global") || (top.starts_with("pg_") && top != "pg_log" && !top.contains('.'))

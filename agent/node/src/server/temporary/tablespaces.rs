@@ -44,7 +44,8 @@ pub fn redirect_wal(data: &Path) -> anyhow::Result<()> {
     record(data, regent_archive::wal_edit::relocate_tablespaces(&data.join("pg_wal"))?)
 }
 
-fn record(data: &Path, new: BTreeMap<u32, PathBuf>) -> anyhow::Result<()> {
+/// Notes the original locations of tablespaces that lie in `pg_tblspc`, and lets the server accept them there.
+pub fn record(data: &Path, new: BTreeMap<u32, PathBuf>) -> anyhow::Result<()> {
     if new.is_empty() {
         return Ok(());
     }

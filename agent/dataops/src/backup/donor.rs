@@ -1,0 +1,78 @@
+//! Runs `mariadb-backup` beside the member's server. It has its own supervisor, because a supervisor runs one job at a time.
+
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use regent_core::MemberId;
+use regent_engine::error::last_lines;
+use regent_engine::{EngineError, Fault, Host as _};
+use regent_node::config::Config;
+use regent_node::server::temporary::TemporaryServer;
+use regent_node::setup::engine_of;
+use regent_supervisor::protocol::{Ask, Done, Job};
+use regent_sys::file::with_suffix;
+
+use super::base::make_pipe;
+use super::copy_limits::{Limited, relay};
+
+/// The heartbeat ends a backup that stalls.
+const COPY: Duration = Duration::from_secs(30 * 24 * 3600);
+const SOCKET: &str = "mariadb.sock";
+
+/// Dropping it kills the tool.
+pub(super) struct CopyDonor {
+    supervisor: TemporaryServer,
+    job: Job,
+    /// The tool writes into this named pipe.
+    pub(super) pipe: PathBuf,
+}
+
+impl CopyDonor {
+    pub(super) async fn prepare(config: &Config, me: MemberId) -> anyhow::Result<Self> {
+        let mut settings = config.engine_config(me).map_err(anyhow::Error::msg)?.context("no database server")?;
+        let supervisor = TemporaryServer::open(config, me, &with_suffix(&settings.data_dir, ".from"), "d").await?;
+        // The tool looks for the server in its own run directory.
+        symlink(settings.run_dir.join(SOCKET), supervisor.run_dir().join(SOCKET)).context("cannot expose the server's socket")?;
+        supervisor.run_dir().clone_into(&mut settings.run_dir);
+        let pipe = supervisor.run_dir().join("copy.fifo");
+        make_pipe(&pipe)?;
+        let job = engine_of(config.engine, settings)?.donation(&pipe).context("this engine cannot be the source of a copy")?;
+        Ok(Self { supervisor, job, pipe })
+    }
+
+    /// Creates the pipe `to` for another supervisor's job. The output arrives there while the returned future runs.
+    pub(super) fn forward(
+        &self,
+        to: &Path,
+        rate_mb: Option<u32>,
+    ) -> anyhow::Result<impl Future<Output = Result<(), EngineError>>> {
+        match rate_mb {
+            Some(_) => make_pipe(to)?,
+            None => std::fs::hard_link(&self.pipe, to).context("cannot create a pipe")?,
+        }
+        Ok(async move {
+            let Some(rate_mb) = rate_mb else { return Ok(()) };
+            relay(&self.pipe, to, rate_mb).await.map_err(|error| EngineError::new("relay a copy", Fault::Tool, error.to_string()))
+        })
+    }
+
+    /// Runs the tool to its end.
+    pub(super) async fn give(&self, config: &Config) -> Result<(), EngineError> {
+        let detail = match Limited(self.supervisor.host(), config).ask(Ask::Run(self.job.clone()), COPY).await? {
+            Done::JobDone { code: 0, .. } => return Ok(()),
+            // A dump of the page has displaced all other output, including the name of the file.
+            Done::JobDone { tail, .. } if tail.contains("xtrabackup_copy_datafile() failed") && tail.lines().count() < 8 => {
+                "mariadb-backup found a corrupt InnoDB page: locate it with CHECK TABLE, or reclone this member".to_owned()
+            }
+            Done::JobDone { code, tail } => format!("mariadb-backup exited with {code}: {}", last_lines(&tail, 8)),
+            other => format!("{other:?}"),
+        };
+        Err(EngineError::new("send a copy", Fault::Tool, detail))
+    }
+
+    pub(super) async fn close(self) -> Result<(), EngineError> {
+        self.supervisor.close().await
+    }
+}

@@ -1,0 +1,93 @@
+//! `backup.method: stream`: stores a base backup straight from the running server, without a local copy.
+//!
+//! The stored files are not consistent. The backup holds the WAL or redo log that makes them so, and a restore applies it.
+
+pub(crate) mod fixups;
+mod mariadb;
+mod page_checksum;
+mod pg_files;
+mod pg_wal;
+mod postgres;
+mod xbstream;
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use regent_archive::paged::Sink;
+use regent_archive::{BaseId, Manifest, Place};
+use regent_core::{EngineKind, MemberId, Position};
+use regent_engine::{Donor, Status};
+use regent_node::config::Config;
+use tokio::task::spawn_blocking;
+
+use super::heartbeat::Heartbeat;
+use super::start_time::held_at;
+use crate::progress::ProgressReport;
+
+/// For one query.
+const SHORT: Duration = Duration::from_secs(60);
+/// Bytes that are read at once. They stay in the CPU's cache until they are hashed.
+const BUFFER: usize = 256 << 10;
+
+/// What the manifest says about the files.
+struct Streamed {
+    server: Status,
+    /// Where the backup's own log ends.
+    position: Position,
+    invalid_databases: Vec<u32>,
+    has_checksums: bool,
+}
+
+/// Backs up this member's server. After a failure the repository keeps nothing of it.
+pub(super) async fn store(config: &Config, me: MemberId, donor: &Donor, place: &Place) -> anyhow::Result<BaseId> {
+    let (heart, report) = (Heartbeat::of(config.exchange()), ProgressReport::new("uploading the backup"));
+    let told = |progress| {
+        heart.beat();
+        report.tell(progress);
+    };
+    let (sink, upload) = place.begin_upload(&config.upload_options()).await?;
+    let id = upload.id().clone();
+    let stored = Box::pin(async {
+        let transfer = async { Ok(upload.transfer(donor.bytes.unwrap_or_default(), &told).await?) };
+        let (manifest, uploaded) = tokio::try_join!(read(config, me, sink), transfer)?;
+        anyhow::Ok(uploaded.commit(manifest).await?)
+    });
+    if let Err(error) = stored.await {
+        // Expiry removes what this cannot.
+        let _left = place.delete_base(&id).await;
+        return Err(error);
+    }
+    report.done(&id.to_string());
+    Ok(id)
+}
+
+async fn read(config: &Config, me: MemberId, sink: Sink) -> anyhow::Result<Manifest> {
+    let settings = config.engine_config(me).map_err(anyhow::Error::msg)?.context("a witness has no database to back up")?;
+    let (streamed, sink) = match config.engine {
+        EngineKind::Postgres => postgres::read(config, settings, sink).await?,
+        EngineKind::Mariadb => mariadb::read(config, settings, sink).await?,
+        EngineKind::Mysql => bail!("MySQL cannot stream a backup: set `backup.method: copy`"),
+    };
+    let finished = spawn_blocking(move || sink.finish());
+    let at = held_at(config, &streamed.position).await?;
+    finished.await??;
+    Ok(Manifest {
+        server_version: streamed.server.version,
+        system_id: streamed.server.system_id,
+        member: config.member.name.clone(),
+        settings: Some(super::parameters::recorded(config)),
+        invalid_databases: streamed.invalid_databases,
+        checked: streamed.has_checksums.then(|| "page checksums".to_owned()).into_iter().collect(),
+        streamed: true,
+        ..Manifest::new(config.engine, streamed.position, at)
+    })
+}
+
+/// Runs blocking `work`. The sink outlives its failure, so that the upload does not fail first and hide the cause.
+async fn with_sink<T: Send + 'static>(
+    mut sink: Sink,
+    work: impl FnOnce(&mut Sink) -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<(T, Sink)> {
+    let (result, sink) = spawn_blocking(move || (work(&mut sink), sink)).await?;
+    Ok((result?, sink))
+}

@@ -1,0 +1,72 @@
+//! Changes that a restore makes to the files of a streamed backup, because an upload can only append. Blocks.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Seek as _, SeekFrom};
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use regent_archive::paged::Sink;
+use regent_node::server::temporary::record_tablespaces;
+use serde::{Deserialize, Serialize};
+
+use crate::scratch::remove_all;
+
+/// In the backup: holds the list, and the bytes that it refers to. No database can have this directory name.
+pub(super) const FOLDER: &str = ".regent-stream";
+const LIST: &str = "fixups.json";
+
+/// A stored format. Paths are relative to the data directory.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Fixup {
+    Overwrite { path: PathBuf, offset: u64, from: PathBuf },
+    Tablespaces { original_locations: BTreeMap<u32, PathBuf> },
+}
+
+pub(super) fn store(sink: &mut Sink, fixups: &[Fixup]) -> anyhow::Result<()> {
+    sink.folder(Path::new(FOLDER), 0o700)?;
+    Ok(sink.file(&Path::new(FOLDER).join(LIST), 0o600, &*serde_json::to_vec(fixups)?)?)
+}
+
+/// Completes a streamed backup that was downloaded into `data`.
+pub(crate) fn apply(data: &Path) -> anyhow::Result<()> {
+    let list = data.join(FOLDER).join(LIST);
+    let text = fs::read(&list).with_context(|| format!("cannot read {}", list.display()))?;
+    for fixup in serde_json::from_slice::<Vec<Fixup>>(&text)? {
+        fixup.apply(data).with_context(|| format!("cannot complete the streamed backup: {fixup:?}"))?;
+    }
+    Ok(remove_all(&data.join(FOLDER))?)
+}
+
+/// MariaDB: `--prepare` leaves the empty directory of a database that was dropped during the backup. Others have a `db.opt`.
+pub(crate) fn remove_dropped_databases(data: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(data)? {
+        let _only_if_empty = fs::remove_dir(entry?.path());
+    }
+    Ok(())
+}
+
+impl Fixup {
+    fn apply(&self, data: &Path) -> anyhow::Result<()> {
+        let inside = |path: &Path| relative(path).map(|path| data.join(path));
+        match self {
+            Self::Overwrite { path, offset, from } => {
+                let mut file = File::options().write(true).open(inside(path)?)?;
+                file.seek(SeekFrom::Start(*offset))?;
+                io::copy(&mut File::open(inside(from)?)?, &mut file)?;
+                file.sync_all()?;
+            }
+            Self::Tablespaces { original_locations } => record_tablespaces(data, original_locations.clone())?,
+        }
+        Ok(())
+    }
+}
+
+/// `path` without a leading `./`. Fails unless it names something inside the data directory.
+pub(super) fn relative(path: &Path) -> anyhow::Result<PathBuf> {
+    let parts = || path.components().filter(|part| *part != Component::CurDir);
+    let is_inside = parts().next().is_some() && parts().all(|part| matches!(part, Component::Normal(_)));
+    ensure!(is_inside, "{} is not inside the data directory", path.display());
+    Ok(parts().collect())
+}

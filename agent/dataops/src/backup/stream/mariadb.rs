@@ -1,0 +1,60 @@
+//! Streams a running MariaDB server with `mariadb-backup`.
+
+use std::fs::File;
+use std::io::BufReader;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+use regent_archive::paged::Sink;
+use regent_core::Position;
+use regent_engine::Mariadb;
+use regent_engine::traits::Health as _;
+use regent_node::config::Config;
+use tokio::time::{Instant, sleep};
+
+use super::{SHORT, Streamed, with_sink, xbstream};
+use crate::backup::donor::CopyDonor;
+
+/// The tool holds its lock until the last files are sent, so a slow repository would keep clients from writing.
+const LONGEST_BLOCK: Duration = Duration::from_secs(15);
+const POLL: Duration = Duration::from_secs(1);
+
+pub(super) async fn read(config: &Config, settings: regent_engine::Config, sink: Sink) -> anyhow::Result<(Streamed, Sink)> {
+    let (me, engine) = (settings.member, Mariadb::new(settings)?);
+    let server = engine.status(SHORT).await?;
+    let tool = CopyDonor::prepare(config, me).await?;
+    // An error drops the tool, which kills it.
+    let ((file, line), sink) = tokio::select! {
+        unpacked = unpack(config, &tool, sink) => unpacked?,
+        error = blocks_too_long(&engine) => return Err(error),
+    };
+    tool.close().await?;
+    let (gtids, line) = engine.backup_position(&line, SHORT).await?;
+    let ((), sink) = with_sink(sink, move |sink| Ok(sink.file(&file, xbstream::MODE, line.as_bytes())?)).await?;
+    Ok((Streamed { server, position: Position::Mariadb(gtids), invalid_databases: Vec::new(), has_checksums: true }, sink))
+}
+
+async fn unpack(config: &Config, tool: &CopyDonor, sink: Sink) -> anyhow::Result<((PathBuf, String), Sink)> {
+    // With a second writer, the pipe opens at once, and ends only after the tool's own error is known.
+    let writer = File::options().read(true).write(true).open(&tool.pipe).context("cannot open a pipe")?;
+    let reader = File::open(&tool.pipe).context("cannot open a pipe")?;
+    let run = async { Ok(tool.give(config).await.map(|()| drop(writer))?) };
+    Ok(tokio::try_join!(run, with_sink(sink, |sink| xbstream::unpack(BufReader::new(reader), sink)))?.1)
+}
+
+async fn blocks_too_long(engine: &Mariadb) -> anyhow::Error {
+    let mut unblocked = Instant::now();
+    while unblocked.elapsed() < LONGEST_BLOCK {
+        sleep(POLL).await;
+        match engine.backup_blocks_clients(SHORT).await {
+            Ok(true) => {}
+            Ok(false) => unblocked = Instant::now(),
+            Err(error) => return error.into(),
+        }
+    }
+    anyhow!(
+        "the backup was aborted because its lock blocked clients for {} s: back up a replica, or raise `backup.max_rate_mb`",
+        LONGEST_BLOCK.as_secs()
+    )
+}

@@ -1,0 +1,141 @@
+//! Unpacks the output of `mariadb-backup --stream` into a sink, so that unchanged pages keep their offsets. Blocks.
+//!
+//! ```text
+//!   chunk: magic (8), flags (1), type (1), path length (4), path, and by type:
+//!     P  length (8), offset (8), CRC (4), bytes      S  offset of the next bytes (8)     E  end of the file
+//!     R  length (4), new path                        D  delete
+//! ```
+//!
+//! After concurrent DDL, the tool deletes and resends files. It also rewrites the end of the Aria log.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, Read};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use regent_archive::paged::Sink;
+use regent_engine::mariadb::POSITION_FILES;
+
+use super::BUFFER;
+use super::fixups::{self, Fixup, relative};
+
+const MAGIC: &[u8; 8] = b"XBSTCK01";
+/// Bounds a path and the position file.
+const TEXT_MAX: u64 = 1 << 20;
+/// `LOAD_FILE` reads no private file. The data directory itself is private.
+pub(super) const MODE: u32 = 0o644;
+/// `--prepare` decides about these files. A table may have left its database before that was dropped.
+const INNODB: [&str; 5] = ["ibd", "isl", "new", "ren", "del"];
+
+#[derive(Default)]
+struct Entry {
+    is_open: bool,
+    length: u64,
+    overwrites: Vec<Fixup>,
+}
+
+struct Unpacker<'a> {
+    sink: &'a mut Sink,
+    files: BTreeMap<PathBuf, Entry>,
+    patches: u64,
+    buffer: Vec<u8>,
+}
+
+/// Stores everything but the position file, whose name and text it returns.
+pub(super) fn unpack(mut input: impl BufRead, sink: &mut Sink) -> anyhow::Result<(PathBuf, String)> {
+    let mut unpacker = Unpacker { sink, files: BTreeMap::new(), patches: 0, buffer: vec![0; BUFFER] };
+    let (input, mut position) = (&mut input, None);
+    while !input.fill_buf()?.is_empty() {
+        ensure!(bytes(input)? == *MAGIC, "the output of mariadb-backup is not an xbstream");
+        let ([_flags, kind], path) = (bytes(input)?, read_path(input)?);
+        let is_position = POSITION_FILES.iter().any(|name| path == Path::new(name));
+        match kind {
+            b'P' => {
+                let (length, offset) = (u64::from_le_bytes(bytes(input)?), u64::from_le_bytes(bytes(input)?));
+                // The bytes have only crossed a local pipe.
+                let _crc: [u8; 4] = bytes(input)?;
+                match is_position {
+                    true => position = Some((path, read_text(input, length)?)),
+                    false => unpacker.write(&path, offset, length, input)?,
+                }
+            }
+            b'S' => _ = bytes::<8>(input)?,
+            b'E' => unpacker.close(&path)?,
+            // The tool renames files that it never sent, or whose contents are outdated.
+            b'R' => bail!(
+                "{} was renamed during the backup, which mariadb-backup handles safely only for InnoDB: repeat the backup",
+                path.display()
+            ),
+            b'D' => unpacker.remove(&path)?,
+            _ => bail!("mariadb-backup sent a chunk of the unknown type {kind}: set `backup.method: copy`"),
+        }
+    }
+    fixups::store(unpacker.sink, &unpacker.files.into_values().flat_map(|file| file.overwrites).collect::<Vec<_>>())?;
+    position.context("mariadb-backup recorded no binlog position")
+}
+
+impl Unpacker<'_> {
+    fn write(&mut self, path: &Path, mut offset: u64, length: u64, input: &mut impl Read) -> anyhow::Result<()> {
+        let (mut target, patch) = (path.to_owned(), Path::new(fixups::FOLDER).join(self.patches.to_string()));
+        let file = self.open(path)?;
+        let end = file.length;
+        ensure!(offset <= end, "mariadb-backup left a gap in {}: set `backup.method: copy`", path.display());
+        file.length = end.max(offset + length);
+        if offset < end {
+            file.overwrites.push(Fixup::Overwrite { path: path.to_owned(), offset, from: patch.clone() });
+            (target, offset) = (patch, 0);
+            self.patches += 1;
+        }
+        for done in (0..length).step_by(BUFFER) {
+            let piece = &mut self.buffer[..usize::try_from(length - done)?.min(BUFFER)];
+            input.read_exact(piece)?;
+            self.sink.write(&target, MODE, offset + done, piece)?;
+        }
+        Ok(())
+    }
+
+    /// A file that comes again replaces the earlier one.
+    fn open(&mut self, path: &Path) -> anyhow::Result<&mut Entry> {
+        let file = self.files.entry(path.to_owned()).or_default();
+        if !file.is_open {
+            *file = Entry { is_open: true, ..Entry::default() };
+            for folder in path.ancestors().skip(1).filter(|folder| folder.file_name().is_some()) {
+                self.sink.folder(folder, 0o700)?;
+            }
+            self.sink.remove(path)?;
+            self.sink.write(path, MODE, 0, &[])?;
+        }
+        Ok(file)
+    }
+
+    fn close(&mut self, path: &Path) -> anyhow::Result<()> {
+        self.open(path)?.is_open = false;
+        Ok(self.sink.close(path)?)
+    }
+
+    /// `pattern` names a file or a database, or ends in `*` for the partitions of a table.
+    fn remove(&mut self, pattern: &Path) -> anyhow::Result<()> {
+        let prefix = pattern.to_str().and_then(|text| text.strip_suffix('*'));
+        let is_meant = |path: &PathBuf, _: &mut Entry| {
+            let matches = path.starts_with(pattern) || prefix.is_some_and(|prefix| path.to_string_lossy().starts_with(prefix));
+            matches && !INNODB.iter().any(|end| path.extension() == Some(end.as_ref()))
+        };
+        self.files.extract_if(.., is_meant).try_for_each(|(path, _)| Ok(self.sink.remove(&path)?))
+    }
+}
+
+fn bytes<const N: usize>(input: &mut impl Read) -> std::io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    input.read_exact(&mut bytes).map(|()| bytes)
+}
+
+fn read_path(input: &mut impl Read) -> anyhow::Result<PathBuf> {
+    let length = u32::from_le_bytes(bytes(input)?);
+    relative(Path::new(&read_text(input, length.into())?))
+}
+
+fn read_text(input: &mut impl Read, length: u64) -> anyhow::Result<String> {
+    let text = std::io::read_to_string(input.take(length.min(TEXT_MAX)))?;
+    ensure!(text.len() as u64 == length, "the output of mariadb-backup is truncated");
+    Ok(text)
+}

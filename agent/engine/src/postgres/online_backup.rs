@@ -1,0 +1,107 @@
+//! Backup mode of the running server, for a caller that reads the files itself.
+//!
+//! The mode and its replication slot belong to one session, which is never reopened. So a restart fails the backup, and a killed
+//! backup retains no WAL.
+
+use std::time::Duration;
+
+use regent_core::position::{Lsn, WalPosition};
+
+use super::session::{Call, Lease, despite_replay};
+use super::{Postgres, wal};
+use crate::error::{EngineError, Fault};
+
+const DOING: &str = "back up the running server";
+const SHORT: Duration = Duration::from_secs(60);
+const CHECKPOINT: Duration = Duration::from_secs(3600);
+
+const CREATE_SLOT: &str = "SELECT pg_create_physical_replication_slot('regent_backup', true, true)";
+const FROM_SLOT: &str = "FROM pg_replication_slots WHERE slot_name = 'regent_backup'";
+const NO_TIMEOUTS: &str =
+    "SELECT set_config(name, '0', false) FROM pg_settings WHERE name IN ('statement_timeout', 'transaction_timeout')";
+const START: &str = "SELECT pg_backup_start('regent', true) AS start, bytes_per_wal_segment, blocks_per_segment, \
+    (current_setting('data_checksums') = 'on' AND database_block_size = 8192) AS has_checksums, \
+    format('PG_%s_%s', current_setting('server_version_num')::int / 10000, catalog_version_no) AS version_dir \
+    FROM pg_control_init(), pg_control_system()";
+
+/// A backup in progress. Dropping it aborts the backup.
+pub struct OnlineBackup<'a> {
+    server: &'a Postgres,
+    session: Lease<'a>,
+    /// Recovery of the backup starts here.
+    pub start: Lsn,
+    /// Bytes of a WAL segment.
+    pub segment_size: u64,
+    /// Pages in each file of a relation, if pages have 8 KiB and a checksum.
+    pub checksummed_pages: Option<u32>,
+    /// This server's subdirectory in a tablespace.
+    pub version_dir: String,
+}
+
+impl<'a> OnlineBackup<'a> {
+    /// Starts a backup with an immediate checkpoint.
+    pub async fn start(server: &'a Postgres) -> Result<Self, EngineError> {
+        let call = Call::new(DOING, CHECKPOINT);
+        despite_replay(|| Self::try_start(server, call)).await.map_err(|error| match error.sqlstate() {
+            Some("42710") => call.error(Fault::Refused, "another backup runs on this member: wait for its end"),
+            Some("42883") => call.error(Fault::Refused, "streaming needs PostgreSQL 15 or newer: set `backup.method: copy`"),
+            _ => error,
+        })
+    }
+
+    async fn try_start(server: &'a Postgres, call: Call) -> Result<Self, EngineError> {
+        let mut session = server.control.target().connect(Call::new(DOING, SHORT)).await?;
+        session.run(NO_TIMEOUTS).await?;
+        session.run(CREATE_SLOT).await?;
+        session.go_on(call);
+        let row = session.row(START).await?;
+        let (start, segment_size) = row.parse("start").zip(row.parse("bytes_per_wal_segment")).ok_or_else(no_lsn)?;
+        let checksummed_pages = row.parse("blocks_per_segment").filter(|_| row.flag("has_checksums"));
+        Ok(Self { server, session, start, segment_size, checksummed_pages, version_dir: row.text("version_dir").to_owned() })
+    }
+
+    /// The WAL in `pg_wal` is final up to this position.
+    pub async fn written(&self) -> Result<WalPosition, EngineError> {
+        self.position(None).await
+    }
+
+    /// Lets the server recycle the WAL before `lsn`. Fails if the backup's session has ended.
+    pub async fn release(&mut self, lsn: Lsn) -> Result<(), EngineError> {
+        self.session.go_on(Call::new(DOING, SHORT));
+        // A recovery conflict cancels the statement, and every error drops a temporary slot.
+        let sql = format!(
+            "{CREATE_SLOT} WHERE NOT EXISTS (SELECT {FROM_SLOT}); \
+             SELECT pg_replication_slot_advance(slot_name, '{lsn}') {FROM_SLOT} AND restart_lsn < '{lsn}'"
+        );
+        self.session.run(&sql).await.or_else(|error| if error.sqlstate() == Some("40001") { Ok(()) } else { Err(error) })
+    }
+
+    /// Ends backup mode, and returns the end of the backup and its `backup_label`. Fails if the server was promoted meanwhile.
+    pub async fn stop(&mut self) -> Result<(WalPosition, String), EngineError> {
+        self.session.go_on(Call::new(DOING, SHORT));
+        let row = self.session.row("SELECT lsn, labelfile FROM pg_backup_stop(false)").await?;
+        let end = self.position(Some(row.parse("lsn").ok_or_else(no_lsn)?)).await?;
+        Ok((end, row.text("labelfile").to_owned()))
+    }
+
+    async fn position(&self, stop: Option<Lsn>) -> Result<WalPosition, EngineError> {
+        let call = Call::new(DOING, SHORT);
+        despite_replay(|| async {
+            let mut session = self.server.control.lock(call).await?;
+            let progress = wal::progress(&mut session).await?;
+            match stop {
+                // A replica stops at its minimum recovery point, which may lie far behind what it has replayed.
+                _ if progress.in_recovery => {
+                    Ok(wal::locate(&mut session, progress.replayed.max(stop).ok_or_else(no_lsn)?).await?.0)
+                }
+                Some(stop) => wal::on_primary(&mut session, stop).await,
+                None => wal::reported(&mut session, &progress).await,
+            }
+        })
+        .await
+    }
+}
+
+fn no_lsn() -> EngineError {
+    EngineError::new(DOING, Fault::Server, "the server reported no WAL position")
+}
