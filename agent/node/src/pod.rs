@@ -69,7 +69,9 @@ pub async fn start() -> anyhow::Result<(Config, InPod)> {
     init::close();
     let environment = Environment::read(&|name| std::env::var(name).ok())?;
     // Before the first connection to the API server.
-    ports::keep([environment.port, environment.admin_port]);
+    if !environment.witness {
+        ports::keep([environment.port, environment.admin_port]);
+    }
     let access = |time| Access::open(Source::InCluster, time).map(Arc::new);
     let in_pod = InPod {
         pod: environment.pod.clone(),
@@ -85,6 +87,18 @@ pub async fn start() -> anyhow::Result<(Config, InPod)> {
         ownership::close(&environment.state_dir).context("cannot restrict access to the agent's directory")?;
     }
     keep_home(&environment.state_dir, &environment.pod.namespace)?;
+    let config = if environment.witness { environment.witness_config() } else { member_config(environment, &in_pod).await? };
+    config
+        .check()
+        .map_err(|message| anyhow::anyhow!(Reason::ConfigInvalid.tag(format!("the pod's configuration: {message}"))))?;
+    authority::keep(&config.tls, (in_pod.pod.namespace.clone(), in_pod.cluster.clone()), Arc::clone(&in_pod.other));
+    let cluster = (in_pod.pod.namespace.clone(), in_pod.cluster.clone());
+    tokio::spawn(database_ca::publish(config.directory.clone(), cluster, Arc::clone(&in_pod.other)));
+    Ok((config, in_pod))
+}
+
+/// Decides whether this database member bootstraps the cluster or joins it.
+async fn member_config(environment: Environment, in_pod: &InPod) -> anyhow::Result<Config> {
     let founds = bootstrap::is_founder(&environment, &in_pod.other).await?;
     bootstrap::keep_claimed(&environment, &in_pod.other)?;
     let passwords = environment.password_files()?;
@@ -99,13 +113,7 @@ pub async fn start() -> anyhow::Result<(Config, InPod)> {
         inherited::show(&config);
         exchange::lead_older(&config.directory);
     }
-    config
-        .check()
-        .map_err(|message| anyhow::anyhow!(Reason::ConfigInvalid.tag(format!("the pod's configuration: {message}"))))?;
-    authority::keep(&config.tls, (in_pod.pod.namespace.clone(), in_pod.cluster.clone()), Arc::clone(&in_pod.other));
-    let cluster = (in_pod.pod.namespace.clone(), in_pod.cluster.clone());
-    tokio::spawn(database_ca::publish(config.directory.clone(), cluster, Arc::clone(&in_pod.other)));
-    Ok((config, in_pod))
+    Ok(config)
 }
 
 /// A copy of a namespace has the certificates and the log of the original, and its members would take part in that cluster.

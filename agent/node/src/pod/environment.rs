@@ -27,6 +27,9 @@ const ADMIN_PORT: u16 = 33_062;
 /// The agent's directory.
 pub(super) const STATE_DIR: &str = "/var/lib/regent";
 
+/// Set to `true` in the pod of a witness.
+const WITNESS: &str = "REGENT_WITNESS";
+
 /// What the environment says.
 #[derive(Clone, Debug)]
 pub(super) struct Environment {
@@ -40,6 +43,7 @@ pub(super) struct Environment {
     exchange: Option<PathBuf>,
     /// The pod's place in its StatefulSet.
     pub(super) ordinal: u64,
+    pub(super) witness: bool,
     engine: EngineKind,
     data_dir: PathBuf,
     run_dir: PathBuf,
@@ -97,7 +101,8 @@ impl Environment {
         let mut reader = Reader { get, problems: Vec::new() };
         let pod = reader.pod();
         let engine = reader.parsed(pod_env::ENGINE, None, EngineKind::Mysql);
-        let port = reader.parsed(pod_env::DB_PORT, None, 0);
+        let witness: bool = reader.json(WITNESS);
+        let port = reader.parsed(pod_env::DB_PORT, witness.then_some("0"), 0);
         let environment = Self {
             cluster: reader.needed(pod_env::CLUSTER),
             ordinal: reader.ordinal(&pod.name),
@@ -107,7 +112,8 @@ impl Environment {
             state_dir: reader.path(pod_env::STATE_DIR, STATE_DIR),
             exchange: reader.optional(pod_env::EXCHANGE_DIR).map(PathBuf::from),
             engine,
-            data_dir: reader.needed(pod_env::DATA_DIR).into(),
+            witness,
+            data_dir: if witness { PathBuf::new() } else { reader.needed(pod_env::DATA_DIR).into() },
             run_dir: reader.path(pod_env::RUN_DIR, "/run/regent/db"),
             socket: reader.path(pod_env::SUPERVISOR_SOCKET, "/run/regent/supervisor.sock"),
             secrets: reader.path(pod_env::SECRET_DIR, "/etc/regent/secret"),

@@ -94,7 +94,9 @@ async fn decide(shared: &Shared, state: &ClusterState, join: Join) -> JoinReply 
         }
         (None, Some(id)) if state.members.contains_key(&id) => id,
         (None, asked) => {
-            if let Some(why) = shared.stateful_set.as_deref().and_then(|set| of_another_set(set, &join.info.name)) {
+            if let Some(why) =
+                shared.stateful_set.as_deref().and_then(|set| of_another_set(set, &join.info.name, join.info.witness))
+            {
                 return JoinReply::Never(why);
             }
             if let Some(why) = place_taken(shared, state, &join) {
@@ -116,10 +118,15 @@ async fn decide(shared: &Shared, state: &ClusterState, join: Join) -> JoinReply 
     JoinReply::Taken { id, cluster_id: created.cluster_id.clone(), peers }
 }
 
+/// The StatefulSet of the database members, given a pod's own. That of a witness is named after it.
+pub(crate) fn database_set(own: &str, witness: bool) -> &str {
+    own.strip_suffix("-witness").filter(|_| witness).unwrap_or(own)
+}
+
 /// Nobody would take such a member out again when its pods go: the majority could go with them.
-fn of_another_set(set: &str, name: &str) -> Option<String> {
+fn of_another_set(set: &str, name: &str, witness: bool) -> Option<String> {
     let its = name.rsplit_once('-').map_or(name, |(its, _)| its);
-    (its != set).then(|| {
+    (database_set(its, witness) != set).then(|| {
         format!("this cluster belongs to StatefulSet {set}: give {its} another cluster name in the pod label regent.dev/cluster")
     })
 }
@@ -275,8 +282,10 @@ mod tests {
 
     #[test]
     fn only_pods_of_the_clusters_own_stateful_set_are_taken_in() {
-        assert_eq!(of_another_set("db", "db-3"), None);
-        assert!(of_another_set("db", "db-new-0").is_some_and(|why| why.contains("StatefulSet db:")));
-        assert!(of_another_set("db-new", "db-0").is_some());
+        assert_eq!(of_another_set("db", "db-3", false), None);
+        assert_eq!(of_another_set("db", "db-witness-0", true), None);
+        assert!(of_another_set("db", "db-witness-0", false).is_some());
+        assert!(of_another_set("db", "db-new-0", false).is_some_and(|why| why.contains("StatefulSet db:")));
+        assert!(of_another_set("db-new", "db-0", false).is_some());
     }
 }

@@ -126,6 +126,13 @@ impl Environment {
         }
     }
 
+    /// A witness always joins, and has no server.
+    pub(crate) fn witness_config(self) -> Config {
+        let mut config = self.config(false, PasswordFiles::default());
+        config.member.database = None;
+        Config { witness: true, database: None, supervisor: None, join_remedy: None, hand_over_delay_ms: 0, ..config }
+    }
+
     /// Pod 0 joins only where the record says that somebody has founded; the record outlives the StatefulSet and its volumes.
     fn founded_before(&self) -> String {
         format!(
