@@ -13,6 +13,14 @@ entrypoint: []
 fullnameOverride: ""
 # -- Number of members. 3 tolerate one failure, and 5 tolerate two.
 replicas: 3
+witness:
+  # -- With `replicas: 2`, run a small pod on a third node that only votes (docs/kubernetes/witness.md).
+  enabled: false
+  storage: 1Gi
+  # -- Empty: `storage.className`.
+  storageClass: ""
+  nodeSelector: {}
+  tolerations: []
 
 # -- Account and database created at bootstrap. The password is in the Secret <cluster>-regent, key `application`.
 application:
@@ -60,7 +68,19 @@ backup:
   keep: 7d 4w 12m
   # -- Disposal deadline, such as 90d: running pods delete older backups, even the last one. `keep` must fit within it.
   disposeAfter: ""
-  # -- Memory of the backup container. Empty: 512Mi for PostgreSQL, otherwise 1Gi.
+  # -- Days between full backups; those in between are incremental (docs/backup/large-databases.md). 0: all are full.
+  fullEveryDays: 0
+  # -- `stream` needs no space for a temporary copy. MySQL supports only `copy`. Empty: copy.
+  method: ""
+  # -- Threads that compress and encrypt. 0: derived from `cpu` and `memory`.
+  threads: 0
+  # -- MiB per second that a base backup reads and a restore drill writes. 0: no limit.
+  maxRateMB: 0
+  # -- Database cache in MiB during the replay of a restore, at least 32. 0: derived from `memory`.
+  replayCacheMB: 0
+  # -- CPU limit of the backup container. Empty: 1.
+  cpu: ""
+  # -- Its memory limit. Empty: 512Mi for PostgreSQL, otherwise 1Gi, plus what `threads` and `replayCacheMB` need.
   memory: ""
   # -- A volume that all pods share, mounted at /backups: { nfs: { server: …, path: … } }.
   volume: {}

@@ -46,10 +46,12 @@ snapshot regent-openshift regent --api-versions security.openshift.io/v1 --set a
 snapshot regent-least regent --set webhook.enabled=false --set admissionPolicy.enabled=false --set networkPolicy.enabled=false \
   --set pdb.enabled=false --set rbac.create=false --set serviceAccount.create=false --set serviceAccount.name=mine --set antiAffinity=none
 for engine in mysql mariadb postgres; do snapshot "database-$engine" regent-database --set engine=$engine; done
+snapshot database-witness regent-database --set replicas=2,witness.enabled=true,witness.nodeSelector.size=small --show-only templates/witness.yaml
 snapshot database-everything regent-database --set engine=mysql --set replicas=5 --set settings.durability=strict --set-string serverSettings.max_connections=300 \
   --set repoint.mode=serviceSelector --set storage.raft.size=1Gi --set storage.className=fast --set user=1001 \
   --set image.repository=registry.example/percona --set image.tag=8.4 --set 'entrypoint={/usr/sbin/mysqld}' \
   --set backup.store=file:///backups --set backup.volume.nfs.server=nas --set backup.volume.nfs.path=/b --set 'backup.at=02:30 Europe/Berlin' \
+  --set backup.fullEveryDays=7,backup.method=copy,backup.threads=4,backup.maxRateMB=100,backup.replayCacheMB=1024,backup.cpu=4 \
   --set 'from.url=s3://old/shop?at=2026-11-21T10:00:00Z' --set from.secret=old-keys \
   --set topologySpread.whenUnsatisfiable=DoNotSchedule --set networkPolicy.clients[0].podSelector.matchLabels.app=web
 
@@ -115,6 +117,7 @@ wrong regent-database "/terminationGracePeriodSeconds.*minimum" --set terminatio
 wrong regent-database "/serverSettings/max_connections.*want string" --set serverSettings.max_connections=300
 wrong regent-database "/backup/store.*pattern" --set backup.store=s4://b
 wrong regent-database "/backup/keep.*pattern" --set backup.keep=week
+wrong regent-database "witness.enabled needs replicas: 2" --set witness.enabled=true,replicas=1
 wrong regent-database "/from/url.*pattern" --set from.url=shop
 wrong regent-database "additional properties 'password' not allowed" --set application.password=secret
 wrong regent-database "/fullnameOverride.*pattern" --set fullnameOverride=a-name-that-is-longer-than-forty-characters

@@ -15,9 +15,11 @@ pub mod observed;
 mod passwords;
 pub mod plan;
 pub mod proxy;
+pub(crate) mod readiness;
 pub mod restore;
 mod rollout;
 mod scale;
+pub mod service_account;
 pub(crate) mod storage;
 pub mod switchover;
 pub mod template;
@@ -25,15 +27,23 @@ pub mod tune;
 pub mod upgrade;
 pub mod watch;
 mod window;
+pub mod witness;
 
 pub use compat::*;
-use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{CustomResourceDefinition, JSON};
 use kube::CustomResourceExt;
 
 /// The kinds that Kubernetes must know for that.
 #[must_use]
 pub fn kinds() -> [CustomResourceDefinition; 2] {
-    [kind::Database::crd(), backup::Backup::crd()]
+    let mut kinds = [kind::Database::crd(), backup::Backup::crd()];
+    for (kind, default) in kinds.iter_mut().zip(readiness::defaults()) {
+        let schemas = kind.spec.versions.iter_mut().filter_map(|version| version.schema.as_mut()?.open_api_v3_schema.as_mut());
+        for status in schemas.filter_map(|schema| schema.properties.as_mut()?.get_mut("status")) {
+            status.default = Some(JSON(default.clone()));
+        }
+    }
+    kinds
 }
 
 /// The same as a file; JSON is YAML, so `kubectl apply` takes it as it is.

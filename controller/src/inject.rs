@@ -12,6 +12,7 @@ mod agent;
 mod annotations;
 mod assigned;
 mod backup;
+mod backup_tuning;
 mod command;
 mod data;
 mod disposer;
@@ -33,6 +34,7 @@ mod tests;
 mod trial;
 mod user;
 mod variables;
+mod witness;
 mod write;
 
 use std::collections::BTreeMap;
@@ -41,10 +43,11 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::Value;
 
+use crate::names;
 use adoption::Adoption;
 pub use annotations::{Repoint, SlicePort};
 pub(crate) use assigned::stand_in;
-pub(crate) use backup::{SNAPSHOT, deadline};
+pub(crate) use backup::{FROM_VOLUME, SCRATCH, SNAPSHOT, VOLUME as REPOSITORY_VOLUME, deadline};
 pub use data::DataVolume;
 pub(crate) use disposer::disposer;
 pub use facts::{Account, Facts, Subject};
@@ -88,19 +91,30 @@ pub fn inject(pod: &Value, known: &[KnownImage], options: &Options) -> Result<In
     let empty = BTreeMap::new();
     let labels = typed.metadata.labels.as_ref().unwrap_or(&empty);
     let annotations = typed.metadata.annotations.as_ref().unwrap_or(&empty);
-    // First: what is left of an injection has our ports, too.
-    write::check_names(spec)?;
-    let facts = Facts::of(Subject { owner, labels, annotations, spec, claims: &[] }, known)?;
-    let mut changed = pod.clone();
-    if facts.adoption == Some(Adoption::Return) {
-        adoption::give_back(&mut changed, &facts, spec, options);
+    let (subject, mut changed) = (Subject { owner, labels, annotations, spec, claims: &[] }, pod.clone());
+    let warnings = if names::is_witness(labels) {
+        witness::write(&mut changed, subject, options)?;
+        Vec::new()
     } else {
-        write::write(&mut changed, &facts, spec, options);
-    }
+        write_member(&mut changed, subject, known, options)?
+    };
     if options.assigns_users {
         assigned::leave(&mut changed["spec"]);
     }
-    Ok(Injection { patch: json_patch::diff(pod, &changed), warnings: facts.warnings })
+    Ok(Injection { patch: json_patch::diff(pod, &changed), warnings })
+}
+
+/// Returns the warnings.
+fn write_member(pod: &mut Value, subject: Subject<'_>, known: &[KnownImage], options: &Options) -> Result<Vec<String>, Refusal> {
+    // First: what is left of an injection has our ports, too.
+    write::check_names(subject.spec)?;
+    let facts = Facts::of(subject, known)?;
+    if facts.adoption == Some(Adoption::Return) {
+        adoption::give_back(pod, &facts, subject.spec, options);
+    } else {
+        write::write(pod, &facts, subject.spec, options);
+    }
+    Ok(facts.warnings)
 }
 
 /// Whether a database runs in this pod, or is about to, that Regent knows nothing of.

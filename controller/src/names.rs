@@ -1,5 +1,6 @@
 //! Names that the controller, the agents and people share: labels, annotations, objects, ports, paths.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// Pod label that asks for injection, with [`ENABLED`].
@@ -10,7 +11,13 @@ pub const GATE: &str = INJECT;
 pub const ENABLED: &str = "enabled";
 /// Label with the cluster's name.
 pub const CLUSTER: &str = "regent.dev/cluster";
-/// Advisory label: primary, replica or unknown.
+/// Pod label of a witness, with the value `true`.
+pub const WITNESS: &str = "regent.dev/witness";
+/// A witness's StatefulSet is named after that of the database members. Agents admit no other.
+pub(crate) const WITNESS_SUFFIX: &str = "-witness";
+/// Annotation of a pod: a hash of its ServiceAccount's annotations.
+pub(crate) const SERVICE_ACCOUNT_HASH: &str = "regent.dev/service-account-hash";
+/// Advisory label: primary, replica, witness or unknown.
 pub const ROLE: &str = "regent.dev/role";
 /// Annotation of a pod: what becomes of a database that its volume holds already.
 pub const EXISTING_DATA: &str = "regent.dev/existing-data";
@@ -65,6 +72,14 @@ pub struct BadClusterName(pub String);
 pub(crate) fn is_dns_label(text: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     (1..=63).contains(&text.len()) && text.chars().all(is_allowed) && !text.starts_with('-') && !text.ends_with('-')
+}
+
+pub(crate) fn is_witness(labels: &BTreeMap<String, String>) -> bool {
+    labels.get(WITNESS).is_some_and(|value| value == "true")
+}
+
+pub(crate) fn witness_set(members: &str) -> String {
+    format!("{members}{WITNESS_SUFFIX}")
 }
 
 // === impl ClusterName ===

@@ -80,6 +80,18 @@ spec:
         authorizer.group('').resource('secrets').namespace(request.namespace).check('get').allowed()
       message: a notification target is a Secret, so you must be allowed to read the namespace's Secrets to add one
       reason: Forbidden
+    # The claim could hold another application's data.
+    - expression: >-
+        variables.free || [object.spec.?backup.?claim.orValue(''), object.spec.?from.?claim.orValue('')].all(name, name == '' ||
+        (oldObject != null && name in [oldObject.spec.?backup.?claim.orValue(''), oldObject.spec.?from.?claim.orValue('')]) ||
+        authorizer.group('').resource('persistentvolumeclaims').namespace(request.namespace).name(name).check('update').allowed())
+      message: a Database mounts the PersistentVolumeClaims that it names, so you must be allowed to update them
+      reason: Forbidden
+    - expression: >-
+        !has(object.spec.serviceAccount) || (oldObject != null && object.spec.?serviceAccount == oldObject.spec.?serviceAccount) ||
+        authorizer.group('').resource('serviceaccounts').namespace(request.namespace).name(object.metadata.name).check('update').allowed()
+      message: serviceAccount grants a cloud identity, so you must be allowed to update the ServiceAccount with the Database's name
+      reason: Forbidden
     # Who begins with a database of another namespace has its data, and the keys of its store.
     - expression: >-
         oldObject != null || !has(object.spec.from) || !has(object.spec.from.namespace) || object.spec.from.namespace == request.namespace ||

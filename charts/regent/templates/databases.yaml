@@ -254,6 +254,10 @@ spec:
       message: >-
         backup.disposeAfter contradicts backup.keep, which is 7d 4w 12m by default: raise the deadline or shorten the retention,
         for example to "7d 4w 3m" for 90d
+    - expression: >-
+        !has(object.spec.backup.fullEveryDays) ||
+        variables.days > int(variables.keep.find('[0-9]+d').replace('d', '')) + object.spec.backup.fullEveryDays
+      message: backup.disposeAfter must exceed the days of backup.keep plus fullEveryDays, because incremental backups need their full backup
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

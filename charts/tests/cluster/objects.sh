@@ -203,8 +203,17 @@ for keep in '' '90d 3m' '13w 3m'; do
   refused "a disposal deadline of 90d contradicts keep: '$keep'" contradicts asks regent-edit "\"backup\":{\"disposeAfter\":\"90d\",\"keep\":\"$keep\"}"
 done
 allowed "it fits three months" asks regent-edit '"backup":{"disposeAfter":"90d","keep":"3m"}'
+refused "and must cover the full backup of an incremental one" "plus fullEveryDays" asks regent-edit '"backup":{"disposeAfter":"90d","keep":"3m","fullEveryDays":83}'
+for own in '"backup":{"claim":"data-shop-0"}' '"from":{"store":"file:///backups/a/b","claim":"data-shop-0"}' '"serviceAccount":{"annotations":{"a":"b"}}'; do
+  refused "an editor may not set $own" "allowed to update" asks regent-edit "$own"
+  allowed "an administrator may" asks admin "$own"
+done
+kubectl -n "$databases" create role claims --verb=update --resource=pvc --resource-name=old,new >/dev/null
+kubectl -n "$databases" create rolebinding claims --role=claims --user=regent-edit >/dev/null
+allowed "an editor uses the claims that a Role names" eventually asks regent-edit '"backup":{"claim":"new"},"from":{"store":"file:///backups/a/b","claim":"old"}'
+allowed "every editor adds a witness and scratch space" asks regent-edit '"members":2,"witness":{},"backup":{"scratch":{"storage":"1Gi"}}'
 refused "from names one thing" 'exactly one source' asks regent-edit '"from":{"database":"shop","store":"s3://b/p/shop"}'
 refused "who may read no Secret has none used" "allowed to read them" asks regent-edit '"backup":{"store":"s3://b/p","secret":"c-regent"}'
 allowed "who may read it may have it used" asks regent-admin '"backup":{"store":"s3://b/p","secret":"c-regent"}'
-as admin PATCH "$kinds/databases/shop" '{"spec":{"backup":{"store":"s3://b/p","secret":"c-regent"},"settings":{"archive_command":"/bin/true"},"pod":{"spec":{"priorityClassName":"high"}}}}' $merge >/dev/null
+as admin PATCH "$kinds/databases/shop" '{"spec":{"backup":{"claim":"nfs","secret":"c-regent"},"serviceAccount":{"annotations":{"a":"b"}},"settings":{"archive_command":"/bin/true"},"pod":{"spec":{"priorityClassName":"high"}}}}' $merge >/dev/null
 allowed "what was there before hinders nobody" as regent-edit PATCH "$kinds/databases/shop?$dry" '{"spec":{"members":5}}' $merge

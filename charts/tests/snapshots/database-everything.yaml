@@ -105,9 +105,15 @@ spec:
         regent.dev/server-settings: "{\"max_connections\":\"300\"}"
         regent.dev/repoint: serviceSelector
         regent.dev/backup-at: "02:30 Europe/Berlin"
+        regent.dev/backup-cpu: "4"
+        regent.dev/backup-full-every-days: "7"
         regent.dev/backup-interval: "5"
         regent.dev/backup-keep: "7d 4w 12m"
+        regent.dev/backup-max-rate-mb: "100"
+        regent.dev/backup-method: "copy"
+        regent.dev/backup-replay-cache-mb: "1024"
         regent.dev/backup-store: "file:///backups"
+        regent.dev/backup-threads: "4"
         regent.dev/from: "s3://old/shop?at=2026-11-21T10:00:00Z"
         regent.dev/from-secret: "old-keys"
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp

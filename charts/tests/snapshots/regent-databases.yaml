@@ -159,6 +159,19 @@ automountServiceAccountToken: false
                         "nullable": true,
                         "type": "string"
                       },
+                      "claim": {
+                        "description": "PersistentVolumeClaim that is the repository, instead of `store`. Several members need ReadWriteMany.",
+                        "maxLength": 253,
+                        "nullable": true,
+                        "pattern": "^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$",
+                        "type": "string"
+                      },
+                      "cpu": {
+                        "description": "CPU limit of the container that runs backups, drills and in-place restores. Default: \"1\".",
+                        "nullable": true,
+                        "pattern": "^([0-9]+m|[0-9]+(\\.[0-9]{1,3})?)$",
+                        "type": "string"
+                      },
                       "disposeAfter": {
                         "description": "Disposal deadline in days: \"90d\". A CronJob deletes older backups from the repository, even the last one, and also after\nthis Database is deleted. `keep` must fit within it. Volumes and snapshots are not deleted. Default: none.",
                         "nullable": true,
@@ -170,6 +183,14 @@ automountServiceAccountToken: false
                         "nullable": true,
                         "type": "string"
                       },
+                      "fullEveryDays": {
+                        "description": "Days between full backups. The backups in between are incremental. Default: every backup is full.",
+                        "format": "int32",
+                        "maximum": 365.0,
+                        "minimum": 1.0,
+                        "nullable": true,
+                        "type": "integer"
+                      },
                       "keep": {
                         "description": "Retention in days, weeks and months: \"7d 4w 12m\".",
                         "nullable": true,
@@ -180,8 +201,59 @@ automountServiceAccountToken: false
                         "nullable": true,
                         "type": "string"
                       },
+                      "maxRateMB": {
+                        "description": "MiB per second that a base backup reads and a restore drill writes. Default: no limit.",
+                        "format": "int32",
+                        "maximum": 1000000.0,
+                        "minimum": 1.0,
+                        "nullable": true,
+                        "type": "integer"
+                      },
+                      "memory": {
+                        "description": "Its memory limit. Default: 512Mi for PostgreSQL, otherwise 1Gi, plus what `threads` and `replayCacheMB` need.",
+                        "nullable": true,
+                        "pattern": "^[1-9][0-9]*(Mi|Gi)$",
+                        "type": "string"
+                      },
+                      "method": {
+                        "description": "copy verifies a temporary copy, then uploads it. stream needs no space for a copy; MySQL does not support it. Default: copy.",
+                        "enum": [
+                          "copy",
+                          "stream"
+                        ],
+                        "nullable": true,
+                        "type": "string"
+                      },
+                      "replayCacheMB": {
+                        "description": "Database cache in MiB while a restore replays WAL or binlog. Default: derived from `memory`.",
+                        "format": "int32",
+                        "maximum": 1000000.0,
+                        "minimum": 32.0,
+                        "nullable": true,
+                        "type": "integer"
+                      },
+                      "scratch": {
+                        "description": "A volume for the temporary copies of backups and drills. Default: they use the data volume.",
+                        "nullable": true,
+                        "properties": {
+                          "storage": {
+                            "description": "Its size: that of the data, plus a tenth, plus a day of WAL or binlog.",
+                            "pattern": "^[1-9][0-9]*(Mi|Gi|Ti)$",
+                            "type": "string"
+                          },
+                          "storageClass": {
+                            "description": "Its StorageClass. Default: that of the data volumes.",
+                            "nullable": true,
+                            "type": "string"
+                          }
+                        },
+                        "required": [
+                          "storage"
+                        ],
+                        "type": "object"
+                      },
                       "secret": {
-                        "description": "Secret with the repository's options and credentials. Default: the identity of the pods' service account.",
+                        "description": "Secret with the repository's options and credentials, and ca.crt for a private CA. Default: the identity of the pods'\nservice account.",
                         "nullable": true,
                         "type": "string"
                       },
@@ -189,6 +261,14 @@ automountServiceAccountToken: false
                         "default": "",
                         "description": "Backup repository: s3://bucket/path, gs://bucket/path or az://container/path; none disables backups. Empty: the\ninstallation's repository.",
                         "type": "string"
+                      },
+                      "threads": {
+                        "description": "Threads that compress and encrypt. Each needs 50Mi. Default: derived from `cpu` and `memory`.",
+                        "format": "int32",
+                        "maximum": 64.0,
+                        "minimum": 1.0,
+                        "nullable": true,
+                        "type": "integer"
                       }
                     },
                     "type": "object"
@@ -255,6 +335,13 @@ automountServiceAccountToken: false
                         "nullable": true,
                         "type": "string"
                       },
+                      "claim": {
+                        "description": "PersistentVolumeClaim that holds `store`, which is then file:///backups/NAMESPACE/NAME. Default: that of `backup`.",
+                        "maxLength": 253,
+                        "nullable": true,
+                        "pattern": "^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$",
+                        "type": "string"
+                      },
                       "database": {
                         "description": "Source Database. It is not changed.",
                         "nullable": true,
@@ -291,7 +378,7 @@ automountServiceAccountToken: false
                   },
                   "members": {
                     "default": 3,
-                    "description": "Number of servers: 2n+1 tolerate n failures. 1 tolerates none; 2 keep the data after one failure, but stop accepting\nwrites.",
+                    "description": "Number of servers: 2n+1 tolerate n failures. 1 tolerates none; 2 keep the data after one failure, but stop accepting\nwrites unless they have a witness.",
                     "format": "int32",
                     "maximum": 7.0,
                     "minimum": 1.0,
@@ -462,6 +549,21 @@ automountServiceAccountToken: false
                     "description": "Set to false to stop all servers cleanly. The data is retained.",
                     "type": "boolean"
                   },
+                  "serviceAccount": {
+                    "description": "The pods' ServiceAccount, for workload identity. A change starts a rolling update.",
+                    "nullable": true,
+                    "properties": {
+                      "annotations": {
+                        "additionalProperties": {
+                          "type": "string"
+                        },
+                        "default": {},
+                        "description": "Its annotations, such as eks.amazonaws.com/role-arn. With azure.workload.identity/client-id, the pods also get the label\nthat Azure requires.",
+                        "type": "object"
+                      }
+                    },
+                    "type": "object"
+                  },
                   "settings": {
                     "additionalProperties": {
                       "type": "string"
@@ -525,6 +627,41 @@ automountServiceAccountToken: false
                     "nullable": true,
                     "pattern": "^[0-9]+(\\.[0-9]+){0,2}$",
                     "type": "string"
+                  },
+                  "witness": {
+                    "description": "Set to {} with `members: 2` to run a small pod on a third node that only votes. Any one of the three may then fail.",
+                    "nullable": true,
+                    "properties": {
+                      "nodeSelector": {
+                        "additionalProperties": {
+                          "type": "string"
+                        },
+                        "description": "Labels of the nodes that may run it. It never shares a node with a member.",
+                        "type": "object"
+                      },
+                      "storage": {
+                        "default": "1Gi",
+                        "description": "Size of its volume. Immutable.",
+                        "maxLength": 5,
+                        "pattern": "^[1-9][0-9]{0,2}Gi$",
+                        "type": "string"
+                      },
+                      "storageClass": {
+                        "description": "StorageClass of its volume. Default: that of the members. Immutable.",
+                        "maxLength": 253,
+                        "nullable": true,
+                        "type": "string"
+                      },
+                      "tolerations": {
+                        "description": "Tolerations of its pod.",
+                        "items": {
+                          "type": "object",
+                          "x-kubernetes-preserve-unknown-fields": true
+                        },
+                        "type": "array"
+                      }
+                    },
+                    "type": "object"
                   }
                 },
                 "required": [
@@ -555,10 +692,37 @@ automountServiceAccountToken: false
                   {
                     "message": "`from.at` needs `database` or a snapshot: with `store`, append ?at=… to the folder",
                     "rule": "!has(self.from) || !has(self.from.at) || !has(self.from.store)"
+                  },
+                  {
+                    "message": "`from.claim` needs the folder on that volume: set `from.store` to file:///backups/NAMESPACE/NAME",
+                    "rule": "!has(self.from) || !has(self.from.claim) || (has(self.from.store) && self.from.store.startsWith('file:///backups/'))"
+                  },
+                  {
+                    "message": "backups have one repository: remove `backup.store` or `backup.claim`",
+                    "rule": "!has(self.backup) || !has(self.backup.claim) || self.backup.store in ['', 'none'] || self.backup.store.startsWith('file:///backups')"
+                  },
+                  {
+                    "message": "MySQL cannot stream a backup: set `backup.scratch` to keep the copy off the data volume",
+                    "rule": "self.engine != 'mysql' || !has(self.backup) || !has(self.backup.method) || self.backup.method == 'copy'"
+                  },
+                  {
+                    "message": "a witness is the third vote of two members: set `members: 2`, or remove `witness`",
+                    "rule": "!has(self.witness) || self.members == 2"
+                  },
+                  {
+                    "message": "only a third member can replace the witness: set `members: 3` in the same change",
+                    "rule": "has(self.witness) || !has(oldSelf.witness) || self.members >= 3"
+                  },
+                  {
+                    "message": "the witness's volume cannot change: keep its `storage` and `storageClass`",
+                    "rule": "!has(self.witness) || !has(oldSelf.witness) || (self.witness.storage == oldSelf.witness.storage && has(self.witness.storageClass) == has(oldSelf.witness.storageClass) && (!has(self.witness.storageClass) || self.witness.storageClass == oldSelf.witness.storageClass))"
                   }
                 ]
               },
               "status": {
+                "default": {
+                  "observedGeneration": -1
+                },
                 "description": "The observed state of the database.",
                 "nullable": true,
                 "properties": {
@@ -586,6 +750,19 @@ automountServiceAccountToken: false
                         "nullable": true,
                         "type": "string"
                       },
+                      "claim": {
+                        "description": "PersistentVolumeClaim that is the repository, instead of `store`. Several members need ReadWriteMany.",
+                        "maxLength": 253,
+                        "nullable": true,
+                        "pattern": "^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$",
+                        "type": "string"
+                      },
+                      "cpu": {
+                        "description": "CPU limit of the container that runs backups, drills and in-place restores. Default: \"1\".",
+                        "nullable": true,
+                        "pattern": "^([0-9]+m|[0-9]+(\\.[0-9]{1,3})?)$",
+                        "type": "string"
+                      },
                       "disposeAfter": {
                         "description": "Disposal deadline in days: \"90d\". A CronJob deletes older backups from the repository, even the last one, and also after\nthis Database is deleted. `keep` must fit within it. Volumes and snapshots are not deleted. Default: none.",
                         "nullable": true,
@@ -597,6 +774,14 @@ automountServiceAccountToken: false
                         "nullable": true,
                         "type": "string"
                       },
+                      "fullEveryDays": {
+                        "description": "Days between full backups. The backups in between are incremental. Default: every backup is full.",
+                        "format": "int32",
+                        "maximum": 365.0,
+                        "minimum": 1.0,
+                        "nullable": true,
+                        "type": "integer"
+                      },
                       "keep": {
                         "description": "Retention in days, weeks and months: \"7d 4w 12m\".",
                         "nullable": true,
@@ -607,8 +792,59 @@ automountServiceAccountToken: false
                         "nullable": true,
                         "type": "string"
                       },
+                      "maxRateMB": {
+                        "description": "MiB per second that a base backup reads and a restore drill writes. Default: no limit.",
+                        "format": "int32",
+                        "maximum": 1000000.0,
+                        "minimum": 1.0,
+                        "nullable": true,
+                        "type": "integer"
+                      },
+                      "memory": {
+                        "description": "Its memory limit. Default: 512Mi for PostgreSQL, otherwise 1Gi, plus what `threads` and `replayCacheMB` need.",
+                        "nullable": true,
+                        "pattern": "^[1-9][0-9]*(Mi|Gi)$",
+                        "type": "string"
+                      },
+                      "method": {
+                        "description": "copy verifies a temporary copy, then uploads it. stream needs no space for a copy; MySQL does not support it. Default: copy.",
+                        "enum": [
+                          "copy",
+                          "stream"
+                        ],
+                        "nullable": true,
+                        "type": "string"
+                      },
+                      "replayCacheMB": {
+                        "description": "Database cache in MiB while a restore replays WAL or binlog. Default: derived from `memory`.",
+                        "format": "int32",
+                        "maximum": 1000000.0,
+                        "minimum": 32.0,
+                        "nullable": true,
+                        "type": "integer"
+                      },
+                      "scratch": {
+                        "description": "A volume for the temporary copies of backups and drills. Default: they use the data volume.",
+                        "nullable": true,
+                        "properties": {
+                          "storage": {
+                            "description": "Its size: that of the data, plus a tenth, plus a day of WAL or binlog.",
+                            "pattern": "^[1-9][0-9]*(Mi|Gi|Ti)$",
+                            "type": "string"
+                          },
+                          "storageClass": {
+                            "description": "Its StorageClass. Default: that of the data volumes.",
+                            "nullable": true,
+                            "type": "string"
+                          }
+                        },
+                        "required": [
+                          "storage"
+                        ],
+                        "type": "object"
+                      },
                       "secret": {
-                        "description": "Secret with the repository's options and credentials. Default: the identity of the pods' service account.",
+                        "description": "Secret with the repository's options and credentials, and ca.crt for a private CA. Default: the identity of the pods'\nservice account.",
                         "nullable": true,
                         "type": "string"
                       },
@@ -616,6 +852,14 @@ automountServiceAccountToken: false
                         "default": "",
                         "description": "Backup repository: s3://bucket/path, gs://bucket/path or az://container/path; none disables backups. Empty: the\ninstallation's repository.",
                         "type": "string"
+                      },
+                      "threads": {
+                        "description": "Threads that compress and encrypt. Each needs 50Mi. Default: derived from `cpu` and `memory`.",
+                        "format": "int32",
+                        "maximum": 64.0,
+                        "minimum": 1.0,
+                        "nullable": true,
+                        "type": "integer"
                       }
                     },
                     "type": "object"
@@ -636,7 +880,7 @@ automountServiceAccountToken: false
                   },
                   "conditions": {
                     "default": [],
-                    "description": "Serving, Redundant, Settled, Recoverable.",
+                    "description": "Serving, Redundant, Settled, Recoverable, and their summary: Ready, with Reconciling or Stalled while it is false.",
                     "items": {
                       "description": "A status condition.",
                       "properties": {
@@ -657,7 +901,7 @@ automountServiceAccountToken: false
                           "type": "string"
                         },
                         "type": {
-                          "description": "Serving, Redundant, Settled or Recoverable.",
+                          "description": "Its name, such as Ready.",
                           "type": "string"
                         }
                       },
@@ -1063,6 +1307,24 @@ automountServiceAccountToken: false
                 "type": "object"
               },
               "status": {
+                "default": {
+                  "conditions": [
+                    {
+                      "lastTransitionTime": "1970-01-01T00:00:00Z",
+                      "message": "waiting for the Database named in spec.database to run",
+                      "reason": "Pending",
+                      "status": "False",
+                      "type": "Ready"
+                    },
+                    {
+                      "lastTransitionTime": "1970-01-01T00:00:00Z",
+                      "message": "waiting for the Database named in spec.database to run",
+                      "reason": "Pending",
+                      "status": "True",
+                      "type": "Reconciling"
+                    }
+                  ]
+                },
                 "description": "The status of a backup.",
                 "nullable": true,
                 "properties": {
@@ -1080,6 +1342,43 @@ automountServiceAccountToken: false
                     "default": "",
                     "description": "The member that took it.",
                     "type": "string"
+                  },
+                  "conditions": {
+                    "description": "Ready, with Reconciling or Stalled while it is false.",
+                    "items": {
+                      "description": "A status condition.",
+                      "properties": {
+                        "lastTransitionTime": {
+                          "description": "When the status last changed, RFC 3339.",
+                          "type": "string"
+                        },
+                        "message": {
+                          "description": "The cause and the remedy.",
+                          "type": "string"
+                        },
+                        "reason": {
+                          "description": "A stable reason code.",
+                          "type": "string"
+                        },
+                        "status": {
+                          "description": "True or False.",
+                          "type": "string"
+                        },
+                        "type": {
+                          "description": "Its name, such as Ready.",
+                          "type": "string"
+                        }
+                      },
+                      "required": [
+                        "lastTransitionTime",
+                        "message",
+                        "reason",
+                        "status",
+                        "type"
+                      ],
+                      "type": "object"
+                    },
+                    "type": "array"
                   },
                   "founding": {
                     "default": "",
@@ -2013,6 +2312,18 @@ spec:
         authorizer.group('').resource('secrets').namespace(request.namespace).check('get').allowed()
       message: a notification target is a Secret, so you must be allowed to read the namespace's Secrets to add one
       reason: Forbidden
+    # The claim could hold another application's data.
+    - expression: >-
+        variables.free || [object.spec.?backup.?claim.orValue(''), object.spec.?from.?claim.orValue('')].all(name, name == '' ||
+        (oldObject != null && name in [oldObject.spec.?backup.?claim.orValue(''), oldObject.spec.?from.?claim.orValue('')]) ||
+        authorizer.group('').resource('persistentvolumeclaims').namespace(request.namespace).name(name).check('update').allowed())
+      message: a Database mounts the PersistentVolumeClaims that it names, so you must be allowed to update them
+      reason: Forbidden
+    - expression: >-
+        !has(object.spec.serviceAccount) || (oldObject != null && object.spec.?serviceAccount == oldObject.spec.?serviceAccount) ||
+        authorizer.group('').resource('serviceaccounts').namespace(request.namespace).name(object.metadata.name).check('update').allowed()
+      message: serviceAccount grants a cloud identity, so you must be allowed to update the ServiceAccount with the Database's name
+      reason: Forbidden
     # Who begins with a database of another namespace has its data, and the keys of its store.
     - expression: >-
         oldObject != null || !has(object.spec.from) || !has(object.spec.from.namespace) || object.spec.from.namespace == request.namespace ||
@@ -2155,6 +2466,10 @@ spec:
       message: >-
         backup.disposeAfter contradicts backup.keep, which is 7d 4w 12m by default: raise the deadline or shorten the retention,
         for example to "7d 4w 3m" for 90d
+    - expression: >-
+        !has(object.spec.backup.fullEveryDays) ||
+        variables.days > int(variables.keep.find('[0-9]+d').replace('d', '')) + object.spec.backup.fullEveryDays
+      message: backup.disposeAfter must exceed the days of backup.keep plus fullEveryDays, because incremental backups need their full backup
 ---
 # Source: regent/templates/databases.yaml
 # A manifest that is deleted by mistake deletes no database. A namespace that goes takes its databases along.

@@ -27,7 +27,7 @@ pub(super) fn on_label(set: &StatefulSet) -> Option<Note> {
 }
 
 /// What to say about a cluster that is made as its StatefulSet asks.
-pub(super) fn on(blueprint: &Blueprint) -> Vec<Note> {
+pub(super) fn on(blueprint: &Blueprint, has_witness: bool) -> Vec<Note> {
     let mut notes = Vec::new();
     let mut advise = |reason: &str, text: String| notes.push(Note::warning(reason, "Reconcile", text));
     if blueprint.needs.accounts.contains(SHARED_ACCOUNT) {
@@ -84,7 +84,10 @@ pub(super) fn on(blueprint: &Blueprint) -> Vec<Note> {
     }
     match blueprint.replicas {
         1 => advise("OneMember", "one replica: failover is not possible; set replicas to 3".to_owned()),
-        2 => advise("TwoMembers", "two replicas: the loss of one leaves no majority; set replicas to 3".to_owned()),
+        2 if !has_witness => advise(
+            "TwoMembers",
+            "two replicas: the loss of one leaves no majority; set replicas to 3, or add a witness".to_owned(),
+        ),
         _ => {}
     }
     notes
@@ -113,7 +116,7 @@ mod tests {
             },
         });
         let blueprint = Blueprint::of(&serde_json::from_value(set).unwrap(), KNOWN).unwrap().unwrap();
-        on(&blueprint).into_iter().find(|note| note.reason == "WideRollout")
+        on(&blueprint, false).into_iter().find(|note| note.reason == "WideRollout")
     }
 
     #[test]

@@ -6,6 +6,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::ResourceExt as _;
 use regent_core::Settings;
 use regent_core::settings::Durability;
 
@@ -66,7 +67,7 @@ pub const SHARED_ACCOUNT: &str = "default";
 // === impl Blueprint ===
 
 impl Blueprint {
-    /// Reads the StatefulSet; `None` if it does not ask for injection.
+    /// Reads the StatefulSet; `None` if it does not ask for injection, or is that of a witness.
     ///
     /// # Errors
     /// When its pods would be refused.
@@ -74,7 +75,7 @@ impl Blueprint {
         let (Some(spec), Some(name), Some(uid)) = (&set.spec, &set.metadata.name, &set.metadata.uid) else { return Ok(None) };
         let template = spec.template.metadata.clone().unwrap_or_default();
         let mut labels = template.labels.unwrap_or_default();
-        if labels.get(names::INJECT).is_none_or(|value| value != names::ENABLED) {
+        if labels.get(names::INJECT).is_none_or(|value| value != names::ENABLED) || names::is_witness(&labels) {
             return Ok(None);
         }
         let pod = spec.template.spec.as_ref().ok_or_else(|| Refusal::Unreadable("the template has no spec".to_owned()))?;
@@ -121,7 +122,7 @@ impl Blueprint {
     /// The same, with the rights of the pods that there are: any of them may become the primary before it is replaced.
     #[must_use]
     pub fn with_rights_of(mut self, pods: &[Pod]) -> Self {
-        for pod in pods {
+        for pod in pods.iter().filter(|pod| !names::is_witness(pod.labels())) {
             self.needs.accounts.extend(pod.spec.as_ref().map(account));
             self.needs.ways.extend(Repoint::of(pod.metadata.annotations.as_ref()));
         }

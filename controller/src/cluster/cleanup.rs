@@ -90,7 +90,8 @@ impl Reconciler {
         let shrinks = match &view {
             Some(view) => {
                 self.guard(blueprint, view).await?;
-                self.shrink(blueprint, view, &pods, &trust, notes).await
+                let leaving = self.leaving(blueprint, view).await?;
+                self.shrink(blueprint, (view, leaving), &pods, &trust, notes).await
             }
             None => false,
         };
@@ -214,7 +215,11 @@ impl Reconciler {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &blueprint.namespace);
         let params = ListParams::default().labels(&format!("{}={}", names::CLUSTER, blueprint.cluster));
         let mut pods = call(format!("list pods of cluster {}", blueprint.cluster), api.list(&params)).await?.items;
-        pods.retain(|pod| pod.owner_references().iter().any(|owner| owner.uid == blueprint.owner.uid));
+        let witness = names::witness_set(&blueprint.owner.name);
+        pods.retain(|pod| {
+            let mut owners = pod.owner_references().iter();
+            owners.any(|owner| owner.uid == blueprint.owner.uid || (owner.name == witness && names::is_witness(pod.labels())))
+        });
         Ok(pods)
     }
 
@@ -269,9 +274,31 @@ impl Reconciler {
         Ok(doubts)
     }
 
+    /// Whether a witness is meant to run.
+    pub(super) async fn wants_witness(&self, blueprint: &Blueprint) -> Result<bool, ApiError> {
+        let objects = Objects::new(self.client.clone(), &blueprint.namespace);
+        let set = objects.get(Kind::StatefulSet, &names::witness_set(&blueprint.owner.name)).await?;
+        Ok(set.is_some_and(|set| set.data["spec"]["replicas"] != 0))
+    }
+
+    /// Beside two database members a stopped witness stays a member: its removal would gain nothing, and allow drains.
+    async fn leaving(&self, blueprint: &Blueprint, view: &View) -> Result<Leaving, ApiError> {
+        Ok(match view.witness().filter(|_| view.outgrew_witness(blueprint.replicas)) {
+            Some(witness) if !self.wants_witness(blueprint).await? => Leaving::Now(witness.clone()),
+            _ => view.leaving(&blueprint.owner.name, blueprint.first, blueprint.replicas),
+        })
+    }
+
     /// Takes one member out whose pod will not come back. Returns whether there are more to come.
-    async fn shrink(&self, blueprint: &Blueprint, view: &View, pods: &[Pod], trust: &Trust, notes: &mut Vec<Note>) -> bool {
-        let member = match view.leaving(&blueprint.owner.name, blueprint.first, blueprint.replicas) {
+    async fn shrink(
+        &self,
+        blueprint: &Blueprint,
+        (view, leaving): (&View, Leaving),
+        pods: &[Pod],
+        trust: &Trust,
+        notes: &mut Vec<Note>,
+    ) -> bool {
+        let member = match leaving {
             Leaving::Nobody => return false,
             Leaving::Later(why) => {
                 tracing::info!(cluster = %blueprint.cluster, why, "member removal pending");

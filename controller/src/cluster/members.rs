@@ -39,6 +39,12 @@ pub struct Member {
     /// `streaming` for a replica that receives.
     #[serde(default)]
     pub state: String,
+    /// The state of its server; `witness` if it has none.
+    #[serde(default)]
+    pub server: String,
+    /// Empty for a voter, else `joining`, `learner` or `leaving`.
+    #[serde(default)]
+    pub standing: String,
     /// Why it is not healthy; empty when all is well.
     #[serde(default)]
     pub why_not: String,
@@ -66,12 +72,15 @@ pub enum Role {
     Primary,
     /// It receives from the primary.
     Replica,
-    /// Neither is known.
+    /// It only votes.
+    Witness,
+    /// None of these is known.
     Unknown,
 }
 
 /// What to do about members whose pods go.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "there is one value per reconcile")]
 pub enum Leaving {
     /// Nobody goes.
     Nobody,
@@ -90,6 +99,7 @@ impl Role {
         match self {
             Self::Primary => "primary",
             Self::Replica => "replica",
+            Self::Witness => "witness",
             Self::Unknown => "unknown",
         }
     }
@@ -98,6 +108,15 @@ impl Role {
 // === impl Member ===
 
 impl Member {
+    pub(crate) fn is_witness(&self) -> bool {
+        self.server == "witness"
+    }
+
+    /// Whether it is a voter and reachable.
+    pub(crate) fn votes(&self) -> bool {
+        self.standing.is_empty() && !Reason::MemberUnreachable.is_in(&self.why_not)
+    }
+
     /// The number of its pod in the StatefulSet `set`.
     fn ordinal(&self, set: &str) -> Option<i32> {
         self.name.strip_prefix(set)?.strip_prefix('-')?.parse().ok()
@@ -146,6 +165,17 @@ impl View {
         self.is_primary(pod) && self.primary().is_some_and(|member| member.peer_address.split('.').nth(2) == Some(namespace))
     }
 
+    /// The newest one: a witness that lost its volume is listed twice until it has replaced itself.
+    pub(crate) fn witness(&self) -> Option<&Member> {
+        self.members.iter().filter(|member| member.is_witness()).max_by_key(|member| member.id)
+    }
+
+    /// Whether the database members, of which `wanted` are to stay, tolerate a failure without a witness.
+    pub(crate) fn outgrew_witness(&self, wanted: i32) -> bool {
+        let has_copy = |member: &&Member| Some(member.id) == self.primary || member.state == "streaming";
+        wanted >= 3 && self.members.iter().filter(has_copy).filter(|member| member.votes()).count() >= 3
+    }
+
     fn primary(&self) -> Option<&Member> {
         self.members.iter().find(|member| Some(member.id) == self.primary)
     }
@@ -162,6 +192,7 @@ impl View {
         let role = |name: &str, uid: &str| match target {
             Some(target) if target == uid => Role::Primary,
             _ if streams(name) => Role::Replica,
+            _ if view.and_then(Self::witness).is_some_and(|witness| witness.name == name) => Role::Witness,
             _ => Role::Unknown,
         };
         pods.iter().map(|(name, uid)| (*name, role(name, uid))).collect()
@@ -175,7 +206,8 @@ impl View {
         let stays = |member: &&Member| member.ordinal(set).is_some_and(|ordinal| places.contains(&ordinal));
         let copies = |member: &&Member| Some(member.id) == self.primary || member.state == "streaming";
         let copies = self.members.iter().filter(stays).filter(copies).count();
-        i32::from(replicas < 2 || i32::try_from(copies).is_ok_and(|copies| copies >= replicas))
+        let is_whole = i32::try_from(copies).is_ok_and(|copies| copies >= replicas) && self.witness().is_none_or(Member::votes);
+        i32::from(replicas < 2 || is_whole)
     }
 
     /// Who leaves, the StatefulSet `set` having `replicas` pods from number `first` on. One at a time, the highest number first.

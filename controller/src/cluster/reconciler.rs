@@ -181,7 +181,7 @@ impl Reconciler {
         notes.extend(unnamed(objects, blueprint).await?);
         notes.extend(self.held(blueprint).await?);
         self.budget(objects, blueprint, notes).await?;
-        notes.extend(advice::on(blueprint));
+        notes.extend(advice::on(blueprint, blueprint.replicas == 2 && self.wants_witness(blueprint).await?));
         notes.extend(self.platform.note(&self.client).await);
         Ok(())
     }

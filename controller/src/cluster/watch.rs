@@ -188,6 +188,9 @@ where
         };
         let owner =
             metadata.owner_references.iter().flatten().find(|owner| owner.kind == "StatefulSet").map(|owner| owner.name.clone());
+        // A witness's pod matters to the StatefulSet of the database members.
+        let suffix = if metadata.labels.as_ref().is_some_and(names::is_witness) { names::WITNESS_SUFFIX } else { "" };
+        let owner = owner.and_then(|owner| owner.strip_suffix(suffix).map(str::to_owned));
         let Some(key) = key(&metadata, owner) else { continue };
         if wishes.send((key, depth)).await.is_err() {
             return;

@@ -3,6 +3,7 @@
 mod snapshot;
 
 use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, ResourceExt};
@@ -17,7 +18,7 @@ use super::kind::{Database, DatabaseStatus};
 use super::observe::{Looker, Reach};
 use super::passwords::is_shared;
 use super::plan::{Plan, SOON, Step, plan};
-use super::switchover;
+use super::{readiness, switchover};
 use crate::client::{ApiError, call};
 use crate::cluster::agents::AgentError;
 use crate::cluster::api::Objects;
@@ -63,6 +64,8 @@ struct StepContext<'a> {
 /// # Errors
 /// When the API server fails; the look may be repeated at any time.
 pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Result<std::time::Duration, LookError> {
+    let status = database.status.clone().filter(|status| status.observed_generation != readiness::UNOBSERVED);
+    let database = &Database { status, ..database.clone() };
     let cluster = ClusterName::parse(&database.name_any())?;
     let (seen, reach) = Box::pin(Looker::new(client, database, agent_port).look(&cluster)).await?;
     let now = Timestamp::now().to_string();
@@ -72,6 +75,7 @@ pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Re
     let hands = StepContext { client, namespace: &namespace, database, cluster: &cluster, objects, reach };
     let mut stored = database.status.clone();
     if plan.steps.iter().any(Step::counts_once) {
+        readiness::summarize(&mut plan.status, stored.as_ref(), &now);
         // Written down before, and only over what was seen.
         tell(client, database, stored.as_ref(), &plan, database.resource_version()).await?;
         stored = Some(plan.status.clone());
@@ -123,6 +127,7 @@ pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Re
     if seen.view.is_some() {
         plan.status.audited = super::audit::report(seen.changes, &plan.status.audited, &hands.reach).await;
     }
+    readiness::summarize(&mut plan.status, stored.as_ref(), &now);
     tell(client, database, stored.as_ref(), &plan, None).await?;
     Ok(plan.again)
 }
@@ -242,9 +247,16 @@ impl StepContext<'_> {
             Step::Forget(backup) => self.objects.delete(Kind::Backup, backup).await?,
             Step::EndDisposal(job) => self.objects.delete(Kind::CronJob, job).await?,
             Step::Delete(kind, name) => self.objects.delete(*kind, name).await?,
+            Step::Scale { set, replicas } => self.scale(set, *replicas).await?,
             Step::AddProxyToken => self.write_shared(PROXY_TOKEN, &password()).await?,
         }
         Ok(Value::Null)
+    }
+
+    async fn scale(&self, set: &str, replicas: i32) -> Result<(), ApiError> {
+        let api: Api<StatefulSet> = Api::namespaced(self.client.clone(), self.namespace);
+        let (params, patch) = (PatchParams::default(), Patch::Merge(json!({ "spec": { "replicas": replicas } })));
+        call(format!("scale StatefulSet {set}"), api.patch(set, &params, &patch)).await.map(drop)
     }
 
     /// The server has it before applications hear of it.
@@ -271,7 +283,8 @@ impl StepContext<'_> {
     }
 
     async fn note(&self, backup: &str, state: &BackupState) -> Result<(), ApiError> {
-        let status = json!({ "status": state });
+        let conditions = readiness::of_backup(state, &Timestamp::now().to_string());
+        let status = json!({ "status": BackupState { conditions, ..state.clone() } });
         let (params, wanted) = (PatchParams::default(), Patch::Merge(&status));
         let what = format!("write the status of Backup {backup}");
         call(what, self.backups().patch_status(backup, &params, &wanted)).await.map(drop)

@@ -9,10 +9,13 @@ pub(crate) mod identity;
 pub(crate) mod schedule;
 pub(crate) mod snapshot_disposal;
 pub mod snapshots;
+pub mod volumes;
 
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use super::kind::Condition;
 
 /// A full backup of a database. Creating this object starts a backup; scheduled backups appear automatically. The Database's
 /// `backup.keep` sets the retention. Deleting this object keeps a base backup, but deletes a snapshot.
@@ -83,6 +86,9 @@ pub struct BackupState {
     pub asked: String,
     /// What it is waiting for; empty once it is complete.
     pub says: String,
+    /// Ready, with Reconciling or Stalled while it is false.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Vec<Condition>,
 }
 
 // === impl Backup ===

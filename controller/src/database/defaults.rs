@@ -22,7 +22,9 @@ impl Defaults {
     pub fn complete(&self, database: &Database) -> Database {
         let mut database = database.clone();
         let own = database.spec.backup.get_or_insert_default();
-        if own.store.is_empty() {
+        if own.store.is_empty() && own.claim.is_some() {
+            own.store.push_str("file:///backups");
+        } else if own.store.is_empty() {
             // The keys of one store are of no use in another.
             let Backup { store, secret, key_secret, .. } = self.backup.clone();
             (own.store, own.secret, own.key_secret) = (store, own.secret.take().or(secret), own.key_secret.take().or(key_secret));
@@ -70,6 +72,7 @@ mod tests {
             (json!(null), "s3://all/regent keys"),
             (json!({ "keep": "30d" }), "s3://all/regent keys"),
             (json!({ "secret": "mine" }), "s3://all/regent mine"),
+            (json!({ "claim": "nfs" }), "file:///backups -"),
             (json!({ "store": "s3://own" }), "s3://own -"),
         ] {
             assert_eq!(saves(&defaults, own.clone()), (expected.to_owned(), false), "{own}");

@@ -2,8 +2,11 @@
 
 #![expect(unreachable_pub, reason = "the derived kind repeats the name of its specification where nobody reaches it")]
 
+mod backups;
+
 use std::collections::BTreeMap;
 
+pub use backups::{Backup, Origin, Snapshots};
 use kube::{CustomResource, KubeSchema};
 use regent_core::EngineKind;
 use schemars::JsonSchema;
@@ -11,6 +14,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::proxy::spec::{ProxySpec, ProxyStatus};
+use super::service_account::ServiceAccountSpec;
+use super::witness::WitnessSpec;
 use crate::inject::NotificationTarget;
 
 /// The desired state of the database. Only `engine` is required.
@@ -53,7 +58,22 @@ use crate::inject::NotificationTarget;
     validation = Rule::new("!has(self.from) || [has(self.from.database), has(self.from.backup), has(self.from.store)].exists_one(given, given)")
         .message("`from` takes exactly one source: a database, a backup, or a cluster's folder in a backup repository"),
     validation = Rule::new("!has(self.from) || !has(self.from.at) || !has(self.from.store)")
-        .message("`from.at` needs `database` or a snapshot: with `store`, append ?at=… to the folder")
+        .message("`from.at` needs `database` or a snapshot: with `store`, append ?at=… to the folder"),
+    validation = Rule::new("!has(self.from) || !has(self.from.claim) || (has(self.from.store) && self.from.store.startsWith('file:///backups/'))")
+        .message("`from.claim` needs the folder on that volume: set `from.store` to file:///backups/NAMESPACE/NAME"),
+    validation = Rule::new("!has(self.backup) || !has(self.backup.claim) || self.backup.store in ['', 'none'] || \
+        self.backup.store.startsWith('file:///backups')")
+        .message("backups have one repository: remove `backup.store` or `backup.claim`"),
+    validation = Rule::new("self.engine != 'mysql' || !has(self.backup) || !has(self.backup.method) || self.backup.method == 'copy'")
+        .message("MySQL cannot stream a backup: set `backup.scratch` to keep the copy off the data volume"),
+    validation = Rule::new("!has(self.witness) || self.members == 2")
+        .message("a witness is the third vote of two members: set `members: 2`, or remove `witness`"),
+    validation = Rule::new("has(self.witness) || !has(oldSelf.witness) || self.members >= 3")
+        .message("only a third member can replace the witness: set `members: 3` in the same change"),
+    validation = Rule::new("!has(self.witness) || !has(oldSelf.witness) || (self.witness.storage == oldSelf.witness.storage && \
+        has(self.witness.storageClass) == has(oldSelf.witness.storageClass) && \
+        (!has(self.witness.storageClass) || self.witness.storageClass == oldSelf.witness.storageClass))")
+        .message("the witness's volume cannot change: keep its `storage` and `storageClass`")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct DatabaseSpec {
@@ -70,10 +90,13 @@ pub struct DatabaseSpec {
     #[schemars(regex(pattern = r"^[a-z0-9][-a-zA-Z0-9._/:]*$"))]
     pub image: Option<String>,
     /// Number of servers: 2n+1 tolerate n failures. 1 tolerates none; 2 keep the data after one failure, but stop accepting
-    /// writes.
+    /// writes unless they have a witness.
     #[serde(default = "three")]
     #[schemars(range(min = 1, max = 7))]
     pub members: i32,
+    /// Set to {} with `members: 2` to run a small pod on a third node that only votes. Any one of the three may then fail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub witness: Option<WitnessSpec>,
     /// Size of each member's volume. It can only grow, but an increase that no volume has reached can be reverted.
     #[serde(default = "ten_gib")]
     #[schemars(regex(pattern = r"^[0-9]+(Mi|Gi|Ti)$"))]
@@ -124,6 +147,9 @@ pub struct DatabaseSpec {
     /// Backup configuration. Default: the installation's backup repository, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
+    /// The pods' ServiceAccount, for workload identity. A change starts a rolling update.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_account: Option<ServiceAccountSpec>,
     /// Scheduled snapshots of a replica's volume. Default: snapshots only on request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshots: Option<Snapshots>,
@@ -175,79 +201,6 @@ pub enum Durability {
     Strict,
     /// It is on one member.
     Async,
-}
-
-/// Continuous WAL or binlog archiving, and scheduled base backups.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct Backup {
-    /// Backup repository: s3://bucket/path, gs://bucket/path or az://container/path; none disables backups. Empty: the
-    /// installation's repository.
-    #[serde(default)]
-    pub store: String,
-    /// Secret with the repository's options and credentials. Default: the identity of the pods' service account.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub secret: Option<String>,
-    /// Secret with the key that encrypts all backups.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub key_secret: Option<String>,
-    /// Base backup schedule: "02:30 Europe/Berlin", or a cron expression. Default: a time at night.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub at: Option<String>,
-    /// When a restore drill runs: a schedule as for `at`, or "off". Default: daily, an hour before a base backup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub drill_at: Option<String>,
-    /// Retention in days, weeks and months: "7d 4w 12m".
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub keep: Option<String>,
-    /// Disposal deadline in days: "90d". A CronJob deletes older backups from the repository, even the last one, and also after
-    /// this Database is deleted. `keep` must fit within it. Volumes and snapshots are not deleted. Default: none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}d$"))]
-    pub dispose_after: Option<String>,
-}
-
-/// Scheduled volume snapshots.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Snapshots {
-    /// Interval between snapshots: 30m, 6h, 1d.
-    #[schemars(regex(pattern = r"^[1-9][0-9]{0,3}[mhd]$"))]
-    pub every: String,
-    /// Number of verified snapshots to retain.
-    #[serde(default = "seven")]
-    #[schemars(range(min = 1, max = 1000))]
-    pub keep: i32,
-    /// VolumeSnapshotClass. Default: the default one of the volume's driver.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub class: Option<String>,
-}
-
-/// The source of a new database: one of `database`, `backup` and `store`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct Origin {
-    /// Source Database. It is not changed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub database: Option<String>,
-    /// Point in time to restore to: 2026-11-21T10:00:00Z. Default: the end of the archive.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub at: Option<String>,
-    /// Backup object to restore. With `at`, it must be a snapshot, and archived WAL or binlog is replayed on it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backup: Option<String>,
-    /// The namespace of `database` or `backup`. Default: this one. In another one you must be allowed to read Databases and Secrets.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub namespace: Option<String>,
-    /// For a Database that no longer exists: its folder in the backup repository and a point in time,
-    /// s3://bucket/path/NAMESPACE/NAME?at=2026-11-21T10:00:00Z.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub store: Option<String>,
-    /// Secret with that repository's credentials. Default: that of `backup`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub secret: Option<String>,
-    /// Secret with that repository's encryption key. Default: that of `backup`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub key_secret: Option<String>,
 }
 
 /// The observed state of the database.
@@ -311,7 +264,7 @@ pub struct DatabaseStatus {
     /// The IDs of the entries in the annotation regent.dev/changes that the audit log has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub audited: Vec<String>,
-    /// Serving, Redundant, Settled, Recoverable.
+    /// Serving, Redundant, Settled, Recoverable, and their summary: Ready, with Reconciling or Stalled while it is false.
     #[serde(default)]
     pub conditions: Vec<Condition>,
 }
@@ -422,7 +375,7 @@ pub struct NewPasswords {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// Serving, Redundant, Settled or Recoverable.
+    /// Its name, such as Ready.
     #[serde(rename = "type")]
     pub type_: String,
     /// True or False.
@@ -437,10 +390,6 @@ pub struct Condition {
 
 fn three() -> i32 {
     3
-}
-
-fn seven() -> i32 {
-    7
 }
 
 fn ten_gib() -> String {

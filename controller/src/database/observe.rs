@@ -4,6 +4,7 @@ mod disposers;
 mod proxy;
 mod reach;
 mod volumes;
+mod witness;
 
 use std::collections::BTreeMap;
 
@@ -19,6 +20,7 @@ use serde::de::DeserializeOwned;
 
 use super::audit;
 use super::backup::disposal::Disposers;
+use super::backup::volumes::obstacle;
 use super::backup::{Backup, Method, snapshot_disposal};
 use super::connection::{self, Account, Told};
 use super::kind::{Database, Origin};
@@ -62,8 +64,10 @@ impl<'a> Looker<'a> {
         }
         let account = self.get::<ServiceAccount>(name).await?;
         let policy = self.get::<NetworkPolicy>(name).await?;
+        let witness = self.witness_set(name).await?;
         let places = [
             ("StatefulSet", set.as_ref().map(|found| &found.metadata)),
+            ("StatefulSet", witness.as_ref().map(|found| &found.metadata)),
             ("ServiceAccount", account.as_ref().map(|found| &found.metadata)),
             ("NetworkPolicy", policy.as_ref().map(|found| &found.metadata)),
         ];
@@ -83,8 +87,9 @@ impl<'a> Looker<'a> {
             return Ok((ObservedState { taken, ..ObservedState::default() }, Reach::nobody(self.agent_port)));
         }
         let of_it = ListParams::default().labels(&format!("{}={name}", names::CLUSTER));
-        let pods = self.list::<Pod>(&of_it).await?;
-        let claims = self.list::<PersistentVolumeClaim>(&of_it).await?;
+        let mut pods = self.list::<Pod>(&of_it).await?;
+        let mut claims = self.list::<PersistentVolumeClaim>(&of_it).await?;
+        claims.retain(|claim| !names::is_witness(claim.labels()));
         let begun = from_snapshot::begun(self.database, &claims);
         let origin = match &self.database.spec.from {
             Some(_) if set.is_none() && begun.is_some() => begun.map(Ok),
@@ -96,13 +101,15 @@ impl<'a> Looker<'a> {
         };
         let mut records = self.list::<Backup>(&ListParams::default()).await?;
         records.retain(|backup| backup.spec.database == name);
-        let identities =
-            records.iter_mut().flat_map(|backup| super::backup::identity::reconcile(self.database, backup)).collect();
+        let mut identities: Vec<_> = records.iter().filter_map(super::readiness::refresh).collect();
+        identities.extend(records.iter_mut().flat_map(|backup| super::backup::identity::reconcile(self.database, backup)));
         let (changes, unmarked) = (audit::changes(self.database, &records), snapshot_disposal::unmarked(self.database, &records));
         let (snapshots, planned) = self.snapshots(&mut records).await;
         let secret = self.get::<Secret>(&cluster.shared()).await?;
         let reach = Reach::new(&pods, self.agent_port, self.get::<ConfigMap>(&cluster.shared()).await?.as_ref(), secret.as_ref());
         let view = reach.view().await;
+        let witness_pods: Vec<Pod> = pods.extract_if(.., |pod| names::is_witness(pod.labels())).collect();
+        let witness = self.witness(witness, &witness_pods).await;
         let primary = view.as_ref().and_then(server);
         let backups = match primary.filter(|_| self.database.saves().is_some()) {
             Some(primary) => reach.backups(primary).await,
@@ -129,6 +136,7 @@ impl<'a> Looker<'a> {
             found => found,
         };
         let proxy = Box::pin(self.proxy(secret.as_ref(), &secrets)).await?;
+        let unusable_claim = Box::pin(self.unusable_claim(set.as_ref(), origin.as_ref())).await?;
         let seen = ObservedState {
             taken,
             in_the_way,
@@ -149,6 +157,8 @@ impl<'a> Looker<'a> {
             planned,
             changes,
             proxy,
+            witness,
+            unusable_claim,
             disposers: Disposers { unmarked, ..disposers },
             password: secret.as_ref().and_then(|secret| text(secret, "application")),
             fresh: [password(), password(), password()],
@@ -172,6 +182,24 @@ impl<'a> Looker<'a> {
             .filter(|claim| numbers.contains(&claim.number))
             .map(|claim| format!("PersistentVolumeClaim {}", claim.name))
             .collect())
+    }
+
+    /// Checked before a running pod is replaced by one that could not start.
+    async fn unusable_claim(
+        &self,
+        set: Option<&Set>,
+        origin: Option<&Result<Found, String>>,
+    ) -> Result<Option<String>, ApiError> {
+        let spec = &self.database.spec;
+        let place = set.map_or_else(|| Some(&origin?.as_ref().ok()?.place), |set| set.from.as_ref());
+        let source = spec.from.as_ref().and_then(|from| from.claim.as_ref().or_else(|| place?.claim.as_ref()));
+        let own = self.database.saves().and_then(|backup| backup.claim.as_ref());
+        for name in own.into_iter().chain(source).filter(|_| spec.running) {
+            if let Some(why) = obstacle(name, self.find(&self.namespace, name).await?.as_ref(), spec.members) {
+                return Ok(Some(why));
+            }
+        }
+        Ok(None)
     }
 
     /// Whether there are data of its own.

@@ -15,7 +15,7 @@ use super::restore::origin::{Found, Place};
 use super::template::{MADE_OF, MEMBERS, OWNER, Others, SCHEMA};
 use super::tune::Had;
 use crate::cluster::members::View;
-use crate::inject::bytes;
+use crate::inject::{FROM_VOLUME, REPOSITORY_VOLUME, bytes};
 
 /// Annotation of a claim: engine and series of the data on it, `mysql 8.4`.
 pub const DATA: &str = "regent.dev/data";
@@ -59,6 +59,10 @@ pub struct ObservedState {
     pub changes: Vec<regent_journal::Reported>,
     /// What enforces its disposal deadline.
     pub disposers: disposal::Disposers,
+    /// Its witness, also one that the spec no longer asks for.
+    pub witness: Option<super::witness::ObservedWitness>,
+    /// Why its pods could not mount a backup repository.
+    pub unusable_claim: Option<String>,
     /// Its proxy.
     pub proxy: super::proxy::ObservedProxy,
     /// The application's password, once the cluster has one.
@@ -155,7 +159,16 @@ impl Set {
             let annotations = spec.template.metadata.as_ref().and_then(|metadata| metadata.annotations.as_ref())?;
             annotations.get(&format!("regent.dev/{name}")).cloned()
         };
-        let from = said("from").map(|store| Place { store, secret: said("from-secret"), key_secret: said("from-key-secret") });
+        let claim_of =
+            |name| Some(volumes.iter().find(|volume| volume.name == name)?.persistent_volume_claim.clone()?.claim_name);
+        let source =
+            |store: &str| claim_of(FROM_VOLUME).or_else(|| claim_of(REPOSITORY_VOLUME)).filter(|_| store.contains("file://"));
+        let from = said("from").map(|store| Place {
+            claim: source(&store),
+            store,
+            secret: said("from-secret"),
+            key_secret: said("from-key-secret"),
+        });
         let current = status.observed_generation == set.metadata.generation && status.update_revision == status.current_revision;
         Self {
             made_of: set.annotations().get(MADE_OF).cloned().unwrap_or_default(),

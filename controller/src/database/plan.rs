@@ -16,14 +16,22 @@ use super::storage::{retained, size};
 use super::template::{Made, Others, Shape};
 use super::tune::Tuned;
 use super::upgrade::postgres;
-use super::{passwords, proxy, restore, rollout, scale, switchover};
+use super::{passwords, proxy, restore, rollout, scale, switchover, witness};
 use crate::cluster::members::View;
 use crate::cluster::objects::{Kind, Object};
 use crate::names::ClusterName;
 
 /// Reasons that only a person can take away.
-const REFUSALS: [&str; 7] =
-    ["NameTaken", "HistoryFound", "NoOrigin", "VersionTooLow", "VersionTooFar", "VersionUnclear", "MajorVersion"];
+pub(super) const REFUSALS: [&str; 8] = [
+    "NameTaken",
+    "HistoryFound",
+    "NoOrigin",
+    "VersionTooLow",
+    "VersionTooFar",
+    "VersionUnclear",
+    "MajorVersion",
+    "ClaimUnusable",
+];
 /// The next look while something is not as it shall be.
 pub(super) const SOON: Duration = Duration::from_secs(5);
 /// The pause grows with the time since something changed, by this part of it.
@@ -143,6 +151,13 @@ pub enum Step {
     Delete(Kind, String),
     /// Adds a proxy token to the cluster's Secret.
     AddProxyToken,
+    /// Starts or stops the witness.
+    Scale {
+        /// Its StatefulSet.
+        set: String,
+        /// 0 or 1.
+        replicas: i32,
+    },
 }
 
 /// What follows.
@@ -176,6 +191,8 @@ pub fn plan(database: &Database, seen: &ObservedState, now: &str) -> Plan {
         Ok(()) => {
             steps = self::steps(database, seen, &course, now);
             let settled = course.finding.clone().and_then(|()| settled(database, seen, &steps, now));
+            let members_change = steps.iter().any(|step| matches!(step, Step::Apply(_)));
+            let (witness_step, witness_settled) = witness::plan(database, seen, members_change);
             steps.append(&mut course.steps);
             if let Ok(cluster) = ClusterName::parse(name(database)) {
                 // Before the first server, which makes the accounts with these passwords.
@@ -195,10 +212,11 @@ pub fn plan(database: &Database, seen: &ObservedState, now: &str) -> Plan {
             steps.extend(retained::marks(database, seen));
             // Also without `spec.proxy`, for sidecars.
             steps.extend(seen.proxy.lacks_token.then_some(Step::AddProxyToken));
+            steps.extend(witness_step);
             // Last, so that a refused proxy delays nothing else.
             let (proxy_steps, proxy_settled) = proxy::plan(database, seen, now);
             steps.extend(proxy_steps);
-            settled.and(proxy_settled)
+            settled.and(witness_settled).and(proxy_settled)
         }
         Err(why) => {
             if database.status.is_none() {
@@ -217,7 +235,7 @@ pub fn plan(database: &Database, seen: &ObservedState, now: &str) -> Plan {
     let refused = settled.as_ref().err().is_some_and(|(reason, _)| counts(reason));
     let findings = [
         ("Serving", serving(database, seen)),
-        ("Redundant", redundant(database, copies)),
+        ("Redundant", redundant(database, seen, copies)),
         ("Settled", settled),
         ("Recoverable", catalog::recoverable(database, seen, at)),
     ];
@@ -315,7 +333,7 @@ fn steps(database: &Database, seen: &ObservedState, course: &RolloutPlan, now: &
         steps.extend(found.keys.iter().cloned().map(Step::Apply));
         steps.extend(found.volumes.iter().cloned().map(Step::Make));
     }
-    if differs || seen.lacks {
+    if (differs || seen.lacks) && seen.unusable_claim.is_none() {
         steps.extend(rollout::way(database, seen, &made.of, partition));
         steps.extend(made.objects(partition).into_iter().map(Step::Apply));
     }
@@ -336,7 +354,8 @@ fn shape(database: &Database, seen: &ObservedState, version: &str) -> Shape {
     let own_user = seen.set.as_ref().is_none_or(|set| set.own_user);
     let keeps_account = disposal::deadline(database).is_some() || !seen.disposers.jobs.is_empty();
     let members = scale::pods(database, seen);
-    Shape { version: version.to_owned(), storage, members, others, from, older, had, own_user, keeps_account }
+    let has_witness = database.spec.witness.is_some() || seen.witness.is_some();
+    Shape { version: version.to_owned(), storage, members, others, from, older, had, own_user, keeps_account, has_witness }
 }
 
 /// The pod that takes writes.
@@ -371,23 +390,26 @@ fn serving(database: &Database, seen: &ObservedState) -> Finding {
     }
 }
 
-fn redundant(database: &Database, copies: usize) -> Finding {
+fn redundant(database: &Database, seen: &ObservedState, copies: usize) -> Finding {
     let wanted = usize::try_from(database.spec.members).unwrap_or(0);
     match () {
         () if !database.spec.running => Err(("Sleeping", "the database is stopped".to_owned())),
         () if wanted < 2 => {
             Err(("OneMember", "there is only one member, and its loss stops the database: set members: 3".to_owned()))
         }
-        () if wanted == 2 => Err(("TwoMembers", "with two members the loss of one stops writes: set members: 3".to_owned())),
+        () if wanted == 2 && database.spec.witness.is_none() => {
+            Err(("TwoMembers", "with two members the loss of one stops writes: set members: 3, or witness: {}".to_owned()))
+        }
         () if copies < wanted => Err(("MemberMissing", format!("{copies} of {wanted} members have all data"))),
-        () => Ok(()),
+        () => witness::redundancy(database, seen),
     }
 }
 
 /// Kubernetes spreads pods where it can, and puts them together where it cannot.
 fn crowded(database: &Database, seen: &ObservedState) -> Option<String> {
     let on = |node: &String| seen.nodes.iter().filter(|other| *other == node).count();
-    let members = usize::try_from(database.spec.members).ok().filter(|members| *members > 2 && *members == seen.nodes.len())?;
+    let is_redundant = database.spec.members > 2 || database.spec.witness.is_some();
+    let members = usize::try_from(database.spec.members).ok().filter(|members| is_redundant && *members == seen.nodes.len())?;
     let node = seen.nodes.iter().find(|node| on(node) * 2 > members)?;
     Some(format!(
         "{} of {members} members are on the node {node}, whose loss would stop the database: move one to another node",
@@ -396,6 +418,9 @@ fn crowded(database: &Database, seen: &ObservedState) -> Option<String> {
 }
 
 fn settled(database: &Database, seen: &ObservedState, steps: &[Step], now: &str) -> Finding {
+    if let Some(message) = &seen.unusable_claim {
+        return Err(("ClaimUnusable", message.clone()));
+    }
     let wanted = size::wanted(database, seen);
     if let Some(claim) =
         seen.claims.iter().find(|claim| claim.has < wanted && claim.has > 0 && claim.number < database.spec.members)
@@ -446,7 +471,7 @@ fn settled(database: &Database, seen: &ObservedState, steps: &[Step], now: &str)
 }
 
 /// As a condition, which has been so since the same instant as before where its status is the same.
-fn condition(type_: &str, finding: Finding, known: &[Condition], now: &str) -> Condition {
+pub(super) fn condition(type_: &str, finding: Finding, known: &[Condition], now: &str) -> Condition {
     let (status, (reason, message)) = match finding {
         Ok(()) => ("True", ("AsWanted", String::new())),
         Err(why) => ("False", why),

@@ -7,7 +7,7 @@ use super::observed::ObservedState;
 use super::plan::{Finding, Step, copies_of, name, server};
 use super::upgrade::postgres;
 use super::window::Window;
-use super::{scale, template, upgrade};
+use super::{scale, template, upgrade, witness};
 
 /// Annotation: pods are replaced although others lack their data, for the generation of the object that it names.
 pub(super) const ANYWAY: &str = "regent.dev/replace-anyway";
@@ -178,7 +178,8 @@ fn missing_beside(database: &Database, seen: &ObservedState, number: i32) -> Vec
     }
     let pods = scale::pods(database, seen);
     let missing = (0..pods).filter(|other| *other != number && !has_copy(database, seen, *other));
-    let missing: Vec<String> = missing.map(|other| format!("{}-{other}", name(database))).collect();
+    let mut missing: Vec<String> = missing.map(|other| format!("{}-{other}", name(database))).collect();
+    missing.extend(witness::absent(seen).map(str::to_owned));
     let spare = usize::try_from((pods - 1) / 2 - 1).unwrap_or(0);
     let said = database.metadata.annotations.as_ref().and_then(|all| all.get(ANYWAY));
     let anyway = said.and_then(|word| word.parse().ok()).is_some_and(|word: i64| Some(word) == database.metadata.generation);

@@ -57,6 +57,9 @@ pub(super) fn step(database: &Database, seen: &ObservedState, now: Timestamp) ->
         let members: Vec<&str> = view.members.iter().map(|member| member.name.as_str()).collect();
         return (None, done(&format!("refused: {} has no member '{to}'; it has {}", name(database), members.join(", "))));
     }
+    if view.witness().is_some_and(|witness| witness.name == to) {
+        return (None, done(&format!("refused: {to} is a witness and has no database; name a replica")));
+    }
     let to = (to != ANY).then(|| to.to_owned());
     let running =
         done(&format!("{primary} hands over{progress}")).map(|status| Switchover { from: Some(primary.to_owned()), ..status });

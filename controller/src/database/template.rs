@@ -4,9 +4,11 @@
 use regent_core::pod_env;
 use serde_json::{Map, Value, json};
 
+use super::backup::volumes;
 use super::connection::{Account, print};
 use super::kind::{Database, DatabaseSpec, Durability, Engine};
 use super::restore::origin::Place;
+use super::service_account;
 use super::tune::{Had, Tuned};
 use crate::cluster::objects::{Kind, Object};
 use crate::inject::PREFER_OWN;
@@ -27,7 +29,7 @@ pub const OWNER: &str = pod_env::APP_OWNER;
 const READER: &str = pod_env::APP_READER;
 /// Key of the script by which older databases got their account that only reads.
 const READER_SCRIPT: &str = "accounts.sql";
-const INSTANCE: &str = "app.kubernetes.io/instance";
+pub(super) const INSTANCE: &str = "app.kubernetes.io/instance";
 
 /// How the accounts beside the application's come into the first database. It stays as the StatefulSet had it at first: pods would be
 /// replaced for nothing.
@@ -63,6 +65,8 @@ pub struct Shape {
     pub own_user: bool,
     /// The ServiceAccount outlives the Database, because the disposal CronJob may need its cloud identity.
     pub keeps_account: bool,
+    /// The NetworkPolicy also covers a witness.
+    pub has_witness: bool,
 }
 
 /// All objects of one database.
@@ -88,10 +92,13 @@ fn objects(database: &Database, shape: &Shape) -> Vec<Object> {
         body["metadata"] = metadata(database, name);
         Object { kind, name: name.to_owned(), body }
     };
-    let account = object(Kind::ServiceAccount, json!({ "automountServiceAccountToken": false }));
+    let mut account = object(Kind::ServiceAccount, json!({ "automountServiceAccountToken": false }));
+    if let Some(annotations) = service_account::annotations(&database.spec) {
+        account.body["metadata"]["annotations"] = json!(annotations);
+    }
     let mut objects = vec![
         if shape.keeps_account { account.orphan() } else { account },
-        object(Kind::NetworkPolicy, json!({ "spec": reach(name, &database.spec) })),
+        object(Kind::NetworkPolicy, json!({ "spec": reach(name, &database.spec, shape.has_witness) })),
         object(Kind::StatefulSet, json!({ "spec": set(name, database, shape) })),
     ];
     for set in objects.iter_mut().filter(|object| object.kind == Kind::StatefulSet) {
@@ -100,7 +107,7 @@ fn objects(database: &Database, shape: &Shape) -> Vec<Object> {
     objects
 }
 
-fn metadata(database: &Database, name: &str) -> Value {
+pub(super) fn metadata(database: &Database, name: &str) -> Value {
     let mut labels = labels(name, database.spec.engine);
     labels[names::MANAGED_BY] = json!(MAKER);
     json!({ "name": name, "namespace": database.metadata.namespace, "labels": labels, "ownerReferences": [owner(database)] })
@@ -125,13 +132,14 @@ pub(super) fn selector(name: &str) -> Value {
 }
 
 /// Members reach each other, pods of the namespace the database; health and metrics are for everybody, changes need the token.
-fn reach(name: &str, spec: &DatabaseSpec) -> Value {
+fn reach(name: &str, spec: &DatabaseSpec, has_witness: bool) -> Value {
+    let members = if has_witness { json!({ "matchLabels": { names::CLUSTER: name } }) } else { selector(name) };
     let port = |number: u16| json!({ "protocol": "TCP", "port": number });
     json!({
-        "podSelector": selector(name),
+        "podSelector": members,
         "policyTypes": ["Ingress"],
         "ingress": [
-            { "from": [{ "podSelector": selector(name) }] },
+            { "from": [{ "podSelector": members }] },
             {
                 "from": [{ "podSelector": {} }],
                 "ports": [port(spec.engine.port()), port(names::ROUTER_PORT), port(names::READ_ROUTER_PORT)],
@@ -141,17 +149,37 @@ fn reach(name: &str, spec: &DatabaseSpec) -> Value {
     })
 }
 
-fn set(name: &str, database: &Database, shape: &Shape) -> Value {
-    let spec = &database.spec;
-    let mut claim = json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": shape.storage } } });
-    if let Some(class) = &spec.storage_class {
+/// The spec of a claim for one pod.
+pub(super) fn claim(storage: &str, class: Option<&String>) -> Value {
+    let mut claim = json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": storage } } });
+    if let Some(class) = class {
         claim["storageClassName"] = json!(class);
     }
-    let mut template = template(name, database, shape);
-    if let Some(own) = &spec.pod {
+    claim
+}
+
+/// The members' pod template, with `spec.pod` merged into it.
+pub(super) fn pod(database: &Database, shape: &Shape) -> Value {
+    let mut template = template(super::plan::name(database), database, shape);
+    service_account::mark(&database.spec, &mut template["metadata"]);
+    if let Some(own) = &database.spec.pod {
         json_patch::merge(&mut template, own);
-        keep_durability(&mut template, spec);
+        keep_durability(&mut template, &database.spec);
     }
+    // Afterwards, because a merge replaces the whole list.
+    if let Some(all) = template.pointer_mut("/spec/volumes").and_then(Value::as_array_mut) {
+        let from = named(database).or_else(|| shape.from.clone()).and_then(|from| from.claim);
+        let mut added = volumes::of_pod(database, from.as_ref());
+        let claim = |volume: &Value| volume.pointer("/persistentVolumeClaim/claimName").cloned();
+        added.retain(|new| claim(new).is_none() || all.iter().all(|own| claim(own) != claim(new)));
+        all.extend(added);
+    }
+    template
+}
+
+fn set(name: &str, database: &Database, shape: &Shape) -> Value {
+    let spec = &database.spec;
+    let (claim, template) = (claim(&shape.storage, spec.storage_class.as_ref()), pod(database, shape));
     json!({
         "replicas": if spec.running { shape.members } else { 0 },
         "serviceName": format!("{name}-peers"),
@@ -258,6 +286,17 @@ fn annotations(database: &Database, Shape { storage, from, older, had, own_user,
         say("backup-at", backup.at.as_deref());
         say("backup-drill-at", backup.drill_at.as_deref());
         say("backup-keep", backup.keep.as_deref());
+        say("backup-method", backup.method.as_deref());
+        say("backup-cpu", backup.cpu.as_deref());
+        say("backup-memory", backup.memory.as_deref());
+        for (name, number) in [
+            ("backup-full-every-days", backup.full_every_days),
+            ("backup-threads", backup.threads),
+            ("backup-max-rate-mb", backup.max_rate_mb),
+            ("backup-replay-cache-mb", backup.replay_cache_mb),
+        ] {
+            say(name, number.map(|number| number.to_string()).as_deref());
+        }
     }
     if let Some(from) = named(database).as_ref().or(from.as_ref()) {
         say("from", Some(&from.store));
@@ -272,7 +311,12 @@ fn annotations(database: &Database, Shape { storage, from, older, had, own_user,
 /// The store that the database itself names to begin with.
 fn named(database: &Database) -> Option<Place> {
     let from = database.spec.from.as_ref()?;
-    Some(Place { store: from.store.clone()?, secret: from.secret.clone(), key_secret: from.key_secret.clone() })
+    Some(Place {
+        store: from.store.clone()?,
+        secret: from.secret.clone(),
+        key_secret: from.key_secret.clone(),
+        claim: from.claim.clone(),
+    })
 }
 
 /// The repository: the official image's, or a mirror's.

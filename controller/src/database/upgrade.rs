@@ -146,7 +146,8 @@ fn begins(database: &Database, seen: &ObservedState, wanted: &str, decided: bool
 
 /// Whether all data but those of pod `but` have had a newer server than they have now.
 fn has_gone(seen: &ObservedState, but: &str) -> bool {
-    let mut members = seen.view.iter().flat_map(|view| &view.members).filter(|member| member.name != but).peekable();
+    let mut members =
+        seen.view.iter().flat_map(|view| &view.members).filter(|member| member.name != but && !member.is_witness()).peekable();
     members.peek().is_some() && members.all(|member| Reason::DataTooNew.is_in(&member.why_not))
 }
 

@@ -56,10 +56,13 @@ impl Cluster {
         .map_err(|error| Problem::new(StatusCode::BAD_GATEWAY, &error.to_string(), "check the API server and watchNamespaces"))?;
         // Rights to Database objects must not open a cluster that someone runs from a StatefulSet of their own.
         let set = set.filter(|set| set.labels().get(names::MANAGED_BY).is_some_and(|manager| manager == MAKER));
-        let pods: Vec<String> = (0..set.and_then(|set| set.spec?.replicas).unwrap_or(0)).map(|n| format!("{name}-{n}")).collect();
+        let mut pods: Vec<String> =
+            (0..set.and_then(|set| set.spec?.replicas).unwrap_or(0)).map(|n| format!("{name}-{n}")).collect();
         if pods.is_empty() {
             return Err(Problem::new(StatusCode::CONFLICT, &format!("the database {name} has no pods"), CHECK_PODS));
         }
+        let witness = format!("{}-0", names::witness_set(name.as_str()));
+        pods.extend(found.iter().map(Pod::name_any).find(|pod| *pod == witness));
         let found: Vec<Pod> = found.into_iter().filter(|pod| pods.contains(&pod.name_any())).collect();
         let reach = Reach::new(&found, names::API_PORT, record.as_ref(), secret.as_ref());
         Ok(Arc::new(Self { namespace: namespace.to_owned(), name, pods, reach }))

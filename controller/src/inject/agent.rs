@@ -9,7 +9,7 @@ use super::facts::Facts;
 use super::options::Options;
 use super::user::AgentUser;
 use super::{move_in, notifications, rules};
-use crate::names;
+use crate::names::{self, ClusterName};
 
 /// The agent's container.
 pub(crate) const AGENT: &str = "regent-agent";
@@ -43,7 +43,7 @@ const RUN_DIR: &str = "/run/regent/db";
 pub(crate) const STATE_DIR: &str = "/var/lib/regent";
 /// In the agent's folder: what the archive's container sees of it.
 pub(crate) const EXCHANGE: &str = "exchange";
-const SECRET_DIR: &str = "/etc/regent/secret";
+pub(super) const SECRET_DIR: &str = "/etc/regent/secret";
 /// Where Kubernetes puts an account's token into every container that has nothing there.
 pub(crate) const TOKEN_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// Where [`install`] has the data volume.
@@ -118,14 +118,11 @@ pub(crate) fn annotations(facts: &Facts, version: &str) -> Vec<(&'static str, St
     all
 }
 
-/// Volumes that the pod gets.
-pub(crate) fn volumes(facts: &Facts) -> Vec<Value> {
-    let mut volumes = vec![
-        json!({ "name": BIN, "emptyDir": {} }),
-        json!({ "name": RUN, "emptyDir": { "medium": "Memory", "sizeLimit": "16Mi" } }),
-        json!({ "name": DOOR, "emptyDir": { "medium": "Memory", "sizeLimit": "1Mi" } }),
+/// The volumes with the cluster's Secret and the token for the API server.
+pub(super) fn credentials(cluster: &ClusterName) -> [Value; 2] {
+    [
         // Its group is the pod's fsGroup: nobody else reads the keys.
-        json!({ "name": SECRET, "secret": { "secretName": facts.cluster.shared(), "defaultMode": 0o440 } }),
+        json!({ "name": SECRET, "secret": { "secretName": cluster.shared(), "defaultMode": 0o440 } }),
         json!({ "name": TOKEN, "projected": { "defaultMode": 0o440, "sources": [
             { "serviceAccountToken": { "path": "token", "expirationSeconds": 3600 } },
             { "configMap": { "name": "kube-root-ca.crt", "items": [{ "key": "ca.crt", "path": "ca.crt" }] } },
@@ -133,7 +130,17 @@ pub(crate) fn volumes(facts: &Facts) -> Vec<Value> {
                 { "path": "namespace", "fieldRef": { "apiVersion": "v1", "fieldPath": "metadata.namespace" } },
             ] } },
         ] } }),
+    ]
+}
+
+/// Volumes that the pod gets.
+pub(crate) fn volumes(facts: &Facts) -> Vec<Value> {
+    let mut volumes = vec![
+        json!({ "name": BIN, "emptyDir": {} }),
+        json!({ "name": RUN, "emptyDir": { "medium": "Memory", "sizeLimit": "16Mi" } }),
+        json!({ "name": DOOR, "emptyDir": { "medium": "Memory", "sizeLimit": "1Mi" } }),
     ];
+    volumes.extend(credentials(&facts.cluster));
     volumes.extend(facts.client_rules.as_deref().map(rules::volume));
     volumes.extend(notifications::volume(&facts.notifications));
     volumes.extend(facts.move_in.as_deref().map(move_in::volume));
@@ -241,6 +248,14 @@ pub(crate) fn agent(facts: &Facts, options: &Options, pod: &PodContext, own_raft
         token(TOKEN),
     ];
     mounts.extend(facts.given.mounts.iter().cloned());
+    let security = confined(facts, agents_own(facts).unwrap_or(facts.account.uid));
+    let mut agent = container(options, &env(facts, options, pod), &mounts, &security);
+    agent["restartPolicy"] = json!("Always");
+    agent
+}
+
+/// The agent's container, of a database member or a witness.
+pub(super) fn container(options: &Options, env: &[Value], mounts: &[Value], security: &Value) -> Value {
     let port = |name: &str, port: u16| json!({ "name": name, "containerPort": port, "protocol": "TCP" });
     let probe = |period: u32, timeout: u32, failures: u32| {
         json!({
@@ -257,9 +272,8 @@ pub(crate) fn agent(facts: &Facts, options: &Options, pod: &PodContext, own_raft
         "name": AGENT,
         "image": options.image,
         "imagePullPolicy": options.pull_policy,
-        "restartPolicy": "Always",
         "command": ["/regent", "agent", "--kubernetes"],
-        "env": env(facts, options, pod),
+        "env": env,
         "ports": [
             port("regent-peer", names::PEER_PORT),
             port("regent-api", names::API_PORT),
@@ -272,7 +286,7 @@ pub(crate) fn agent(facts: &Facts, options: &Options, pod: &PodContext, own_raft
         "livenessProbe": ending(probe(10, 5, 6)),
         "volumeMounts": mounts,
         "resources": options.resources,
-        "securityContext": confined(facts, agents_own(facts).unwrap_or(facts.account.uid)),
+        "securityContext": security,
         "terminationMessagePolicy": "FallbackToLogsOnError",
     })
 }
@@ -318,8 +332,13 @@ fn env(facts: &Facts, options: &Options, pod: &PodContext) -> Vec<Value> {
     if !facts.server_settings.is_empty() {
         set.push((pod_env::SERVER_SETTINGS, json!(facts.server_settings).to_string()));
     }
+    environment(set, &facts.given.env)
+}
+
+/// Literal values, then the `given` entries, then the pod's own fields.
+pub(super) fn environment(set: Vec<(&str, String)>, given: &[Value]) -> Vec<Value> {
     let mut env: Vec<Value> = set.into_iter().map(|(name, value)| json!({ "name": name, "value": literal(&value) })).collect();
-    env.extend(facts.given.env.iter().cloned());
+    env.extend_from_slice(given);
     let fields = [
         ("POD_NAME", "metadata.name"),
         ("POD_NAMESPACE", "metadata.namespace"),
@@ -352,16 +371,21 @@ fn agents_own(facts: &Facts) -> Option<i64> {
     }
 }
 
-/// As the restricted Pod Security standard wants it, in the database's group.
-fn confined(facts: &Facts, user: i64) -> Value {
-    let mut context = json!({
+/// As the restricted Pod Security standard wants it.
+pub(super) fn restricted(user: i64) -> Value {
+    json!({
         "runAsNonRoot": true,
         "runAsUser": user,
         "allowPrivilegeEscalation": false,
         "readOnlyRootFilesystem": true,
         "capabilities": { "drop": ["ALL"] },
         "seccompProfile": { "type": "RuntimeDefault" },
-    });
+    })
+}
+
+/// The same, in the database's group.
+fn confined(facts: &Facts, user: i64) -> Value {
+    let mut context = restricted(user);
     if let Some(gid) = facts.account.gid {
         context["runAsGroup"] = json!(gid);
     }

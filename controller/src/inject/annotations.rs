@@ -8,7 +8,7 @@ use super::adoption::{self, Adoption};
 use super::backup::{self, Backups};
 use super::notifications::{self, NotificationTarget};
 use super::refusal::Refusal;
-use super::{move_in, older, rules, user};
+use super::{backup_tuning, move_in, older, rules, user};
 use crate::names;
 
 /// Which port of the primary's pod the slice names.
@@ -118,6 +118,7 @@ impl Repoint {
 impl Annotations {
     /// The agent would not start with settings that its engine does not have.
     pub(crate) fn check_settings(&self, engine: EngineKind) -> Result<(), Refusal> {
+        self.backups.kept.iter().try_for_each(|policy| policy.check(engine))?;
         let brakes = |text: &&str| serde_json::from_str::<Settings>(text).is_ok_and(|settings| settings.max_backlog_ms > 0);
         match self.settings.as_deref().filter(brakes) {
             Some(value) if engine == EngineKind::Postgres => Err(bad(SETTINGS, value, regent_core::settings::NO_BRAKE)),
@@ -154,8 +155,8 @@ impl Annotations {
                     read.leaves_data = true;
                 }
                 move_in::FIRST_ID => read.first_id = Some(first_id(value)?),
-                names::INJECTED_BY | rules::SECRET | move_in::SECRET | older::IMAGE => {}
-                other if backup::NAMES.contains(&other) => {}
+                names::INJECTED_BY | names::SERVICE_ACCOUNT_HASH | rules::SECRET | move_in::SECRET | older::IMAGE => {}
+                other if backup::NAMES.contains(&other) || backup_tuning::NAMES.contains(&other) => {}
                 other if other.starts_with("regent.dev/") => read.unknown.push(other.to_owned()),
                 _ => {}
             }

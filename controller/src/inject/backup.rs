@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::PodSpec;
 use regent_journal::disposal::{check_deadline, parse_deadline};
 use serde_json::{Value, json};
 
+use super::backup_tuning;
 use super::refusal::Refusal;
 
 /// What the annotations say.
@@ -35,6 +36,7 @@ pub(crate) struct BackupPolicy {
     pub(crate) plan: Value,
     /// The most that the archive's container may take.
     pub(crate) memory: Option<String>,
+    pub(crate) cpu: Option<String>,
 }
 
 /// A backup of another cluster, or of an earlier life of this one.
@@ -56,7 +58,7 @@ const AT: &str = "regent.dev/backup-at";
 const DRILL_AT: &str = "regent.dev/backup-drill-at";
 const KEEP: &str = "regent.dev/backup-keep";
 const DISPOSE_AFTER: &str = "regent.dev/backup-dispose-after";
-const MEMORY: &str = "regent.dev/backup-memory";
+pub(super) const MEMORY: &str = "regent.dev/backup-memory";
 const FROM: &str = "regent.dev/from";
 const FROM_SECRET: &str = "regent.dev/from-secret";
 const FROM_KEY: &str = "regent.dev/from-key-secret";
@@ -70,6 +72,8 @@ pub(crate) const SNAPSHOT: &str = "snapshot:";
 
 /// A volume of the user's, for a store that is a directory.
 pub(crate) const VOLUME: &str = "regent-backup";
+/// Takes its place during the bootstrap, if the source is on another volume.
+pub(crate) const FROM_VOLUME: &str = "regent-from";
 /// Where it is mounted.
 pub(crate) const DIRECTORY: &str = "/backups";
 
@@ -84,10 +88,11 @@ const KINDS: &str =
 /// Reads them. The store itself is not asked: that is for the pod, which has the keys.
 pub(crate) fn read(all: &BTreeMap<String, String>) -> Result<Backups, Refusal> {
     let kept = match all.get(STORE) {
-        Some(url) => Some(kept(all, url)?),
+        Some(url) => Some(backup_tuning::read(all, kept(all, url)?)?),
         None => {
             if let Some(name) = [SECRET, KEY, INTERVAL, AT, DRILL_AT, KEEP, DISPOSE_AFTER, MEMORY]
                 .into_iter()
+                .chain(backup_tuning::NAMES)
                 .find(|name| all.contains_key(*name))
             {
                 return Err(bad(name, &all[name], format!("backups need the annotation {STORE}: {KINDS}")));
@@ -118,7 +123,7 @@ fn volume(all: &BTreeMap<String, String>, text: &str, kept: Option<&BackupPolicy
     Ok(Origin { snapshot: Some(id.to_owned()), ..log.unwrap_or_default() })
 }
 
-fn bad(name: &'static str, value: &str, wanted: impl Into<String>) -> Refusal {
+pub(super) fn bad(name: &'static str, value: &str, wanted: impl Into<String>) -> Refusal {
     Refusal::BadAnnotation { name, value: value.to_owned(), wanted: wanted.into() }
 }
 
@@ -154,6 +159,7 @@ fn kept(all: &BTreeMap<String, String>, url: &str) -> Result<BackupPolicy, Refus
         place: BackupRepository { url: url.to_owned(), secret: secret(all, SECRET)?, key: secret(all, KEY)? },
         plan,
         memory: memory.transpose()?,
+        cpu: None,
     })
 }
 
@@ -258,8 +264,9 @@ pub(crate) fn secret(all: &BTreeMap<String, String>, name: &'static str) -> Resu
 impl Backups {
     /// A store that is a directory must be the same one in all pods.
     pub(crate) fn check_volume(&self, spec: &PodSpec, claims: &[String]) -> Result<(), Refusal> {
-        let places =
-            [(STORE, self.kept.as_ref().map(|kept| &kept.place)), (FROM, self.origin.as_ref().map(|origin| &origin.place))];
+        let has_source = spec.volumes.iter().flatten().any(|volume| volume.name == FROM_VOLUME);
+        let origin = self.origin.as_ref().filter(|_| !has_source);
+        let places = [(STORE, self.kept.as_ref().map(|kept| &kept.place)), (FROM, origin.map(|origin| &origin.place))];
         let directory = places.into_iter().find_map(|(name, place)| Some((name, place.filter(|place| place.is_directory())?)));
         let Some((name, place)) = directory else { return Ok(()) };
         let is_there = spec.volumes.iter().flatten().any(|volume| volume.name == VOLUME);
@@ -330,6 +337,9 @@ mod tests {
             &[(STORE, "s3://b"), (DISPOSE_AFTER, "90d")],
             &[(STORE, "s3://b"), (DISPOSE_AFTER, "2y")],
             &[(STORE, "s3://b"), (MEMORY, "much")],
+            &[(STORE, "s3://b"), ("regent.dev/backup-threads", "65")],
+            &[(STORE, "s3://b"), ("regent.dev/backup-method", "fast")],
+            &[(STORE, "s3://b"), ("regent.dev/backup-cpu", "many")],
             &[(FROM, "snapshot:")],
             &[(FROM, "snapshot:../a")],
             &[(FROM, "snapshot:a+shop")],

@@ -185,6 +185,9 @@ pub enum Refusal {
         /// Which.
         port: i32,
     },
+    /// The StatefulSet of a witness lacks something.
+    #[error("the StatefulSet of a witness needs {0} (docs/kubernetes/witness.md)")]
+    Witness(&'static str),
     /// A name of ours is taken.
     #[error(
         "the pod has a {what} named '{name}' that Regent did not create, or that remains from a partly removed injection: \
@@ -227,6 +230,7 @@ impl Refusal {
             Self::NoUser { .. } => "NoUser",
             Self::Root { .. } => "RunsAsRoot",
             Self::PortTaken { .. } => "PortTaken",
+            Self::Witness(_) => "BadWitness",
             Self::NameTaken { .. } => "NameTaken",
         }
     }

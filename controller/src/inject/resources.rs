@@ -87,7 +87,7 @@ pub(crate) fn bytes(quantity: &str) -> Option<u64> {
 }
 
 /// A quantity of Kubernetes, in millionths; `None` for what is none, or is written with an exponent.
-fn amount(quantity: &Value) -> Option<i128> {
+pub(super) fn amount(quantity: &Value) -> Option<i128> {
     let text = quantity.as_str().map_or_else(|| quantity.to_string(), str::to_owned);
     let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len()));
     let factor = if unit.is_empty() { 1_000_000 } else { UNITS.iter().find(|(name, _)| *name == unit)?.1 };

@@ -8,7 +8,7 @@
 //!   regent-install ─► regent-restore (ends) ─► regent-home (ends) ─► regent-archive (runs on) ─► regent-agent, database
 //! ```
 
-use regent_core::{EngineKind, pod_env};
+use regent_core::pod_env;
 use serde_json::{Map, Value, json};
 
 use super::adoption::Adoption;
@@ -115,21 +115,25 @@ fn archive(spec: &mut Value, facts: &Facts, kept: &BackupPolicy) {
     settings["store"] = json!(kept.place.url);
     settings["options_file"] = json!(opened.options);
     settings["key_file"] = json!(opened.key);
-    if spec["volumes"].as_array().is_some_and(|volumes| volumes.iter().any(|volume| volume["name"] == backup::SCRATCH)) {
+    if has_volume(spec, backup::SCRATCH) {
         settings["scratch"] = json!(backup::SCRATCH_FOLDER);
         opened.mounts.push(json!({ "name": backup::SCRATCH, "mountPath": backup::SCRATCH_FOLDER }));
     }
     let mut made = beside(spec, facts, ARCHIVE, &json!([REGENT, "archive", "--kubernetes"]));
     made["restartPolicy"] = json!("Always");
     set(&mut made, pod_env::BACKUP, &settings.to_string());
-    let resources = resources::fit(spec, &sized(facts, kept), false);
+    let resources = resources::fit(spec, &kept.resources(facts.engine), kept.cpu.is_some());
     resources::raise(spec, &resources);
     made["resources"] = resources;
     insert(spec, made, opened);
 }
 
 fn restore(spec: &mut Value, facts: &Facts, origin: &Origin) {
-    let opened = Opened::of(&origin.place, "from");
+    let mut opened = Opened::of(&origin.place, "from");
+    for mount in opened.mounts.iter_mut().filter(|mount| mount["name"] == backup::VOLUME && has_volume(spec, backup::FROM_VOLUME))
+    {
+        mount["name"] = json!(backup::FROM_VOLUME);
+    }
     let mut command = match &origin.snapshot {
         Some(id) => vec![REGENT, "volume", "--kubernetes", "--founds", id],
         None => vec![REGENT, "restore", "--kubernetes", "--founds"],
@@ -195,6 +199,10 @@ pub(super) fn both(first: &Value, second: &Value, key: &str) -> Vec<Value> {
     all
 }
 
+fn has_volume(spec: &Value, name: &str) -> bool {
+    spec["volumes"].as_array().is_some_and(|volumes| volumes.iter().any(|volume| volume["name"] == name))
+}
+
 fn agent_of(spec: &Value) -> &Value {
     let first = spec["initContainers"].as_array().map(Vec::as_slice).unwrap_or_default();
     first.iter().find(|container| container["name"] == agent::AGENT).unwrap_or(&Value::Null)
@@ -231,13 +239,6 @@ fn insert(spec: &mut Value, mut container: Value, opened: Opened) {
     if let Some(volumes) = spec["volumes"].as_array_mut() {
         volumes.extend(opened.volumes);
     }
-}
-
-/// A copy is started and read here, with small caches: so much its server needs.
-fn sized(facts: &Facts, kept: &BackupPolicy) -> Value {
-    let usual = if facts.engine == EngineKind::Postgres { "512Mi" } else { "1Gi" };
-    let memory = kept.memory.as_deref().unwrap_or(usual);
-    json!({ "requests": { "cpu": "50m", "memory": "128Mi" }, "limits": { "cpu": "1", "memory": memory } })
 }
 
 /// The kubelet replaces `$(NAME)`; `$$` stands for one `$`.

@@ -12,7 +12,7 @@ pub(crate) const NAME: &str = "regent.dev/agent-user";
 pub(crate) const PREFER_OWN: &str = "prefer-own";
 
 /// The agent's own, beside all that images have. Pods with user namespaces know none above [`LAST`].
-const OWN: i64 = 64_008;
+pub(super) const OWN: i64 = 64_008;
 const LAST: i64 = 65_535;
 
 /// What the annotation says.

@@ -26,7 +26,7 @@ pub(crate) fn is_injected(spec: &PodSpec) -> bool {
     let always = Some("Always");
     let mut first = spec.init_containers.iter().flatten();
     let agent = first.any(|container| container.name == agent::AGENT && container.restart_policy.as_deref() == always);
-    supervised && agent
+    (supervised && agent) || super::witness::is_injected(spec)
 }
 
 /// Names of ours that somebody else uses.
@@ -231,7 +231,7 @@ fn child<'v>(parent: &'v mut Value, name: &str) -> &'v mut Value {
 }
 
 /// The list under `name`, made if it is missing or null.
-fn list<'v>(parent: &'v mut Value, name: &str) -> &'v mut Vec<Value> {
+pub(super) fn list<'v>(parent: &'v mut Value, name: &str) -> &'v mut Vec<Value> {
     let list = &mut parent[name];
     if !list.is_array() {
         *list = Value::Array(Vec::new());

@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::problem::Problem;
 use crate::database::connection::NEXT;
+use crate::database::readiness::UNOBSERVED;
 
 /// The fields of its specification, and where it is, since when, and how.
 pub(super) fn database(mut object: Value) -> Value {
@@ -13,6 +14,9 @@ pub(super) fn database(mut object: Value) -> Value {
         Value::Object(fields) => fields,
         _ => Map::new(),
     };
+    if object["status"]["observedGeneration"] == UNOBSERVED {
+        object["status"] = Value::Null;
+    }
     let metadata = &object["metadata"];
     for (field, value) in [
         ("namespace", &metadata["namespace"]),
@@ -28,7 +32,9 @@ pub(super) fn database(mut object: Value) -> Value {
 
 /// A backup.
 pub(super) fn backup(object: &Value) -> Value {
-    json!({ "name": object["metadata"]["name"], "database": object["spec"]["database"], "status": object["status"] })
+    // The default status stands for none.
+    let status = Some(&object["status"]).filter(|status| status["state"] != "");
+    json!({ "name": object["metadata"]["name"], "database": object["spec"]["database"], "status": status })
 }
 
 /// What the application's Secret says, in plain text.

@@ -15,8 +15,20 @@ use crate::http::Reply;
 use crate::inject::bytes;
 
 /// Fields of the old one that the new one begins with.
-const SAME: [&str; 11] =
-    ["engine", "image", "members", "storage", "storageLimit", "storageClass", "cpu", "memory", "durability", "settings", "pod"];
+const SAME: [&str; 12] = [
+    "engine",
+    "image",
+    "members",
+    "witness",
+    "storage",
+    "storageLimit",
+    "storageClass",
+    "cpu",
+    "memory",
+    "durability",
+    "settings",
+    "pod",
+];
 
 /// `body` names the new one, and may say `at` and any field of a Database.
 pub(super) async fn restore(upstream: &Upstream, old: &NamespacedName, mut body: Map<String, Value>) -> Result<Reply, Problem> {
@@ -86,10 +98,14 @@ fn fields(found: &Value, old: &NamespacedName, new: &NamespacedName, at: Option<
             from["at"] = json!(at.to_string());
         }
         spec.insert("from".to_owned(), from);
-        if !found["spec"]["backup"].is_null() {
-            spec.insert("backup".to_owned(), found["spec"]["backup"].clone());
+        for field in ["backup", "serviceAccount"].into_iter().filter(|field| !found["spec"][*field].is_null()) {
+            spec.insert(field.to_owned(), found["spec"][field].clone());
         }
         return Ok(Value::Object(spec));
+    }
+    if !told["claim"].is_null() {
+        let message = format!("the backups of {} are on a volume, which no other namespace can mount", old.name);
+        return Err(Problem::new(StatusCode::CONFLICT, &message, "restore into the same namespace"));
     }
     // What runs, not what was asked for long ago: data go to no lower version. One replica may try another series; the backups are of the
     // others'.

@@ -104,6 +104,10 @@ async fn what_cannot_be_is_refused_when_it_is_said() {
         ("g", json!({ "engine": "mysql", "proxy": { "replicas": 0 } }), "spec.proxy.replicas"),
         ("h", json!({ "engine": "postgres", "proxy": { "customSettings": ["a.b,$(C)"] } }), "spec.proxy.customSettings"),
         ("i", json!({ "engine": "mysql", "proxy": { "resources": { "limits": { "cpu": "much" } } } }), "limits.cpu"),
+        ("j", json!({ "engine": "mysql", "witness": {} }), "set `members: 2`"),
+        ("k", json!({ "engine": "mysql", "backup": { "method": "stream" } }), "MySQL cannot stream"),
+        ("l", json!({ "engine": "mysql", "backup": { "store": "s3://a", "claim": "b" } }), "one repository"),
+        ("m", json!({ "engine": "mysql", "from": { "database": "a", "claim": "b" } }), "file:///backups/NAMESPACE"),
         ("1-shop", good.clone(), "starts with a letter"),
     ] {
         let refused = make(&world, name, wrong.clone()).await.expect_err(&wrong.to_string());
@@ -123,6 +127,28 @@ async fn what_cannot_be_is_refused_when_it_is_said() {
         let refused = change(&world, "good", change_to.clone()).await.expect_err(&change_to.to_string());
         assert!(refused.contains(words), "{change_to}: {refused}");
     }
+}
+
+#[tokio::test]
+async fn a_witness_keeps_its_volume_and_gives_way_only_to_a_third_member() {
+    let Some(world) = world_with_kind().await else { return };
+    make(&world, "shop", json!({ "engine": "mariadb", "members": 2, "witness": {} })).await.unwrap();
+    for (witness, message) in [(json!(null), "third member"), (json!({ "storageClass": "fast" }), "cannot change")] {
+        assert!(change(&world, "shop", json!({ "witness": witness })).await.unwrap_err().contains(message));
+    }
+    change(&world, "shop", json!({ "witness": null, "members": 3 })).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_default_status_is_not_ready_and_counts_as_none() {
+    let Some(world) = world_with_kind().await else { return };
+    let shop = make(&world, "shop", json!({ "engine": "mariadb", "restoreTo": "latest" })).await.unwrap();
+    assert_eq!(shop.status.as_ref().unwrap().observed_generation, -1);
+    see_to(&world.client, &shop, NO_AGENT).await.unwrap();
+    let status = world.api::<Database>().get("shop").await.unwrap().status.unwrap();
+    assert!(status.conditions.iter().any(|condition| condition.type_ == "Reconciling"));
+    let says = status.restore.unwrap().says;
+    assert!(says.contains("creat"), "a restore that is set at creation is ignored: {says}");
 }
 
 #[tokio::test]
@@ -148,6 +174,7 @@ async fn a_backup_that_is_recreated_without_status_and_uid_keeps_its_base_backup
     see_to(&world.client, &shop, NO_AGENT).await.unwrap();
 
     let saved = backups.get("kept").await.unwrap();
+    assert_eq!(json!(saved.status)["conditions"][0]["status"], "True", "the status of an earlier release becomes Ready");
     let release = Patch::Merge(json!({ "metadata": { "finalizers": null } }));
     backups.patch("kept", &PatchParams::default(), &release).await.unwrap();
     backups.delete("kept", &Default::default()).await.unwrap();

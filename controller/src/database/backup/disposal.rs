@@ -139,6 +139,7 @@ fn cron_job(database: &Database, job: String, cluster_id: &str, mut pod: Value, 
     let mut metadata = database.spec.pod.as_ref().map(|own| own["metadata"].clone()).unwrap_or_default();
     let labels = json!({ LABEL: name(database), "sidecar.istio.io/inject": "false" });
     json_patch::merge(&mut metadata, &json!({ "labels": labels, "annotations": { "linkerd.io/inject": "disabled" } }));
+    crate::database::service_account::mark(&database.spec, &mut metadata);
     let minute = job.bytes().map(u32::from).sum::<u32>() % 60;
     let mut body = json!({
         "apiVersion": Kind::CronJob.api_version(), "kind": Kind::CronJob.as_str(),

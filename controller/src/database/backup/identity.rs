@@ -14,6 +14,7 @@ use super::schedule::ASKED_BY;
 use super::{Backup, BackupState, Method};
 use crate::database::kind::Database;
 use crate::database::plan::Step;
+use crate::database::readiness;
 
 const ANNOTATION: &str = "regent.dev/identity";
 
@@ -46,6 +47,7 @@ pub(crate) fn is_recreated(backup: &Backup) -> bool {
 
 /// Gives a recreated object its status and creation time again, in memory.
 pub(crate) fn recall(backup: &mut Backup) {
+    readiness::strip(backup);
     if let Some(identity) = recorded(backup) {
         backup.status.get_or_insert(identity.status);
         backup.metadata.creation_timestamp = identity.created;
@@ -54,6 +56,7 @@ pub(crate) fn recall(backup: &mut Backup) {
 
 /// Recalls the identity of one of `database`'s backups. Returns the steps that bring the stored object up to date.
 pub(crate) fn reconcile(database: &Database, backup: &mut Backup) -> Vec<Step> {
+    readiness::strip(backup);
     let has_lost_status = backup.status.is_none();
     recall(backup);
     let (name, status) = (backup.name_any(), backup.state());

@@ -200,7 +200,7 @@ mod tests {
         let log = Place {
             store: "s3://b/prod/shop?at=2026-01-01T12:30:00Z".to_owned(),
             secret: Some("keys".to_owned()),
-            key_secret: None,
+            ..Place::default()
         };
         add(&mut noon, Found { place: log, ..Found::default() });
         assert_eq!(noon.place.store, "snapshot:b+s3://b/prod/shop?at=2026-01-01T12:30:00Z");

@@ -24,6 +24,9 @@ pub struct Place {
     pub secret: Option<String>,
     /// Secret with the key of what is encrypted.
     pub key_secret: Option<String>,
+    /// The PersistentVolumeClaim that holds the folder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim: Option<String>,
 }
 
 /// The same, and what the new one must have to take it.
@@ -61,6 +64,9 @@ pub fn found(
     let Some(store) = store else {
         return Err(format!("{name} has no backups to restore from: set `backup: {{store: …}}` on it"));
     };
+    if store.claim.is_some() && new.namespace() != other.namespace() {
+        return Err(format!("the backups of {name} are on a volume that only pods in {namespace} can mount: restore there"));
+    }
     let at = match (backup, &from.at) {
         (Some(backup), _) if backup.state().at.is_empty() => {
             return Err(format!("the backup {} is not ready yet: {}", backup.name_any(), backup.state().says));
@@ -84,6 +90,7 @@ pub fn found(
         store: format!("{}/{namespace}/{name}{wish}{whose}", store.store.trim_end_matches('/')),
         secret: store.secret.clone(),
         key_secret: store.key_secret.clone(),
+        claim: store.claim.clone(),
     };
     // One replica may try another series.
     let version = status.upgrade.map_or(status.version, |upgrade| upgrade.from);

@@ -191,3 +191,25 @@ fn copies_are_made_on_a_volume_of_their_own_where_there_is_one() {
     assert_eq!(settings["scratch"], "/scratch");
     assert!(mounts(archive).contains(&"/scratch") && !mounts(database(&after)).contains(&"/scratch"));
 }
+
+#[test]
+fn the_archive_container_grows_with_its_settings_and_contradictions_are_refused() {
+    let tuned = |name: &str, value: &str| {
+        let mut pod = mysql();
+        let usual =
+            [("store", "s3://b"), ("threads", "8"), ("replay-cache-mb", "2000"), ("full-every-days", "360"), (name, value)];
+        for (name, value) in usual {
+            pod["metadata"]["annotations"][format!("regent.dev/backup-{name}")] = json!(value);
+        }
+        pod
+    };
+    let pod = injected(&tuned("cpu", "8"));
+    let archive = &pod["spec"]["initContainers"][1];
+    assert_eq!(archive["resources"]["limits"], json!({ "cpu": "8", "memory": "3424Mi" }));
+    assert!(env(archive, "REGENT_BACKUP")["value"].as_str().unwrap().contains(r#""replay_cache_mb":2000"#));
+    for (name, value, remedy) in
+        [("memory", "2Gi", "2528Mi"), ("method", "stream", "use copy"), ("dispose-after", "367d", "above 367")]
+    {
+        assert!(refusal(&tuned(name, value)).to_string().contains(remedy), "{name}");
+    }
+}

@@ -24,7 +24,9 @@ export function StatusMessage() {
 
 export function Conditions() {
   const { status, running } = useDatabase();
-  const rows = status?.conditions.map(({ type, status, message, lastTransitionTime }) => [
+  // These only summarize the others, for GitOps tools.
+  const shown = status?.conditions.filter(({ type }) => !["Ready", "Reconciling", "Stalled"].includes(type));
+  const rows = shown?.map(({ type, status, message, lastTransitionTime }) => [
     <b>{type}</b>,
     status === "True" ? <Badge tone="good">Yes</Badge> : <Badge tone={running ? "warn" : "neutral"}>No</Badge>,
     <Time ms={Date.parse(lastTransitionTime)} />,

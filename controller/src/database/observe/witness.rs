@@ -1,0 +1,27 @@
+//! Reads the observed state of the witness.
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt as _;
+
+use super::Looker;
+use crate::client::ApiError;
+use crate::database::observed::trouble;
+use crate::database::witness::ObservedWitness;
+use crate::names;
+
+impl Looker<'_> {
+    /// A foreign StatefulSet of that name matters only to a database that wants a witness.
+    pub(super) async fn witness_set(&self, database: &str) -> Result<Option<StatefulSet>, ApiError> {
+        let set = self.get::<StatefulSet>(&names::witness_set(database)).await?;
+        Ok(set.filter(|set| {
+            self.database.spec.witness.is_some() || (self.is_ours(&set.metadata) && names::is_witness(set.labels()))
+        }))
+    }
+
+    pub(super) async fn witness(&self, set: Option<StatefulSet>, pods: &[Pod]) -> Option<ObservedWitness> {
+        let set = set?;
+        let lacks_pod = pods.is_empty() && self.database.spec.running && self.database.spec.witness.is_some();
+        Some(ObservedWitness::of(&set, if lacks_pod { self.not_made(&set.name_any()).await } else { trouble(pods) }))
+    }
+}

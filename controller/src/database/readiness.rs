@@ -1,0 +1,117 @@
+//! The conditions Ready, Reconciling and Stalled, by which kstatus (Flux, Helm) and Argo CD judge an object.
+//!
+//! kstatus takes an object without a status for healthy. So both kinds have a default status, which stands for none.
+
+use serde_json::{Value, json};
+
+use super::backup::{Backup, BackupState};
+use super::kind::{Condition, DatabaseStatus};
+use super::plan::{REFUSALS, Step, condition};
+
+/// The `observedGeneration` of a Database that the controller has not seen.
+pub(crate) const UNOBSERVED: i64 = -1;
+const TYPES: [&str; 3] = ["Ready", "Reconciling", "Stalled"];
+/// The user has chosen these waits, and they can last for days. They must not hold up a deployment.
+const DEFERRED: [&str; 3] = ["WaitsForWindow", "WaitsForWord", "UpgradeWaits"];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Health {
+    Ready,
+    Reconciling,
+    Stalled,
+}
+
+/// The default statuses of a Database and of a Backup.
+pub(super) fn defaults() -> [Value; 2] {
+    let pending = of_backup(&BackupState::default(), "1970-01-01T00:00:00Z");
+    [json!({ "observedGeneration": UNOBSERVED }), json!({ "conditions": pending })]
+}
+
+/// Derives the three conditions from the rest of `status`. `stored` supplies the transition times.
+pub(super) fn summarize(status: &mut DatabaseStatus, stored: Option<&DatabaseStatus>, now: &str) {
+    status.conditions.retain(|condition| !TYPES.contains(&condition.type_.as_str()));
+    let summary = conditions(judge(status), stored.map_or(&[], |stored| &stored.conditions), now);
+    status.conditions.extend(summary);
+}
+
+fn judge(status: &DatabaseStatus) -> (Health, &str, &str) {
+    let failing = status.conditions.iter().filter(|condition| condition.status != "True");
+    let mut verdicts: Vec<_> =
+        failing.filter_map(|one| Some((effect(one)?, one.reason.as_str(), one.message.as_str()))).collect();
+    let restore = status.restore.as_ref().filter(|restore| !restore.over);
+    verdicts.extend(restore.map(|restore| (Health::Reconciling, "Restoring", restore.says.as_str())));
+    let first = |health| verdicts.iter().find(|verdict| verdict.0 == health).copied();
+    [Health::Stalled, Health::Reconciling, Health::Ready].into_iter().find_map(first).unwrap_or((Health::Ready, "AsWanted", ""))
+}
+
+/// What a false condition means for the whole. A failing backup is a matter for alerts: applications can still be deployed.
+fn effect(condition: &Condition) -> Option<Health> {
+    match (condition.type_.as_str(), condition.reason.as_str()) {
+        ("Settled", reason) if REFUSALS.contains(&reason) || reason == "QuotaExceeded" => Some(Health::Stalled),
+        ("Settled", reason) if DEFERRED.contains(&reason) => Some(Health::Ready),
+        ("Serving", "Sleeping") => Some(Health::Ready),
+        ("Serving" | "Settled", _) | ("Redundant", "MemberMissing" | "WitnessMissing") => Some(Health::Reconciling),
+        _ => None,
+    }
+}
+
+/// The conditions of a Backup in this state.
+pub(super) fn of_backup(state: &BackupState, now: &str) -> Vec<Condition> {
+    let verdict = match state.state.as_str() {
+        "" => (Health::Reconciling, "Pending", "waiting for the Database named in spec.database to run"),
+        done @ ("Ready" | "Verified") => (Health::Ready, done, state.says.as_str()),
+        "Failed" => (Health::Stalled, "Failed", state.says.as_str()),
+        other => (Health::Reconciling, other, state.says.as_str()),
+    };
+    conditions(verdict, &state.conditions, now)
+}
+
+/// Rewrites a status that an earlier release left without its conditions.
+pub(super) fn refresh(backup: &Backup) -> Option<Step> {
+    let state = backup.status.clone().filter(|state| !state.state.is_empty() && of_backup(state, "") != state.conditions)?;
+    Some(Step::Note { backup: backup.metadata.name.clone()?, state })
+}
+
+/// Decisions see neither the conditions, which are derived when a status is written, nor the default status.
+pub(super) fn strip(backup: &mut Backup) {
+    backup.status.iter_mut().for_each(|status| status.conditions.clear());
+    backup.status.take_if(|status| *status == BackupState::default());
+}
+
+/// Reconciling and Stalled are present only while they are true.
+fn conditions((health, reason, message): (Health, &str, &str), known: &[Condition], now: &str) -> Vec<Condition> {
+    let make = |type_, holds: bool| {
+        let finding = if holds { Ok(()) } else { Err(("", String::new())) };
+        Condition { reason: reason.to_owned(), message: message.to_owned(), ..condition(type_, finding, known, now) }
+    };
+    match health {
+        Health::Ready => vec![make("Ready", true)],
+        Health::Reconciling => vec![make("Ready", false), make("Reconciling", true)],
+        Health::Stalled => vec![make("Ready", false), make("Stalled", true)],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_worst_condition_decides() {
+        for (failing, expected) in [
+            (&[("Redundant", "OneMember"), ("Recoverable", "NoStore")][..], "Ready AsWanted"),
+            (&[("Settled", "WaitsForWindow")], "Ready WaitsForWindow"),
+            (&[("Serving", "NoPrimary"), ("Settled", "WaitsForWindow")], "Reconciling NoPrimary"),
+            (&[("Serving", "Sleeping"), ("Settled", "RollingOut")], "Reconciling RollingOut"),
+            (&[("Serving", "Starting"), ("Settled", "NameTaken")], "Stalled NameTaken"),
+        ] {
+            let conditions = failing.iter().map(|(type_, reason)| condition(type_, Err((reason, String::new())), &[], "then"));
+            let mut status = DatabaseStatus { conditions: conditions.collect(), ..DatabaseStatus::default() };
+            summarize(&mut status, None, "then");
+            let stored = status.clone();
+            summarize(&mut status, Some(&stored), "now");
+            assert_eq!(status, stored, "a status that changes by itself would be written in a loop");
+            let holds = status.conditions.iter().find(|condition| condition.status == "True").unwrap();
+            assert_eq!(format!("{} {}", holds.type_, holds.reason), expected);
+        }
+    }
+}

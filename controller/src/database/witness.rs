@@ -1,0 +1,177 @@
+//! The witness of a `Database` with two members: a third vote in its own StatefulSet. `kubectl explain` shows the spec's comments.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use kube::ResourceExt as _;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::connection::print;
+use super::kind::Database;
+use super::observed::{ObservedState, Set};
+use super::plan::{Finding, Step, copies_of, name};
+use super::template::{self, MADE_OF, Shape};
+use crate::cluster::members::{Member, View};
+use crate::cluster::objects::{Kind, Object};
+use crate::names;
+
+/// The annotations of the members that also apply to an agent without a server.
+const SHARED: [&str; 5] =
+    ["regent.dev/engine", "regent.dev/settings", "regent.dev/notifications", "regent.dev/token-needs-tls", "linkerd.io/inject"];
+
+/// A member that votes and has no database.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct WitnessSpec {
+    /// Size of its volume. Immutable.
+    #[serde(default = "one_gib")]
+    #[schemars(regex(pattern = r"^[1-9][0-9]{0,2}Gi$"), length(max = 5))]
+    pub storage: String,
+    /// StorageClass of its volume. Default: that of the members. Immutable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253))]
+    pub storage_class: Option<String>,
+    /// Labels of the nodes that may run it. It never shares a node with a member.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_selector: BTreeMap<String, String>,
+    /// Tolerations of its pod.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("items" = { "type": "object", "x-kubernetes-preserve-unknown-fields": true }))]
+    pub tolerations: Vec<Value>,
+}
+
+fn one_gib() -> String {
+    "1Gi".to_owned()
+}
+
+/// The witness's StatefulSet and pod.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ObservedWitness {
+    made_of: String,
+    runs: bool,
+    rolled_out: bool,
+    /// Why its pod does not run.
+    trouble: Option<String>,
+}
+
+impl ObservedWitness {
+    pub(super) fn of(set: &StatefulSet, trouble: Option<String>) -> Self {
+        let Set { made_of, members, rolled_out, .. } = Set::of(set);
+        Self { made_of, runs: members > 0, rolled_out, trouble }
+    }
+}
+
+/// Plans the witness's next step. `members_change`: the members' StatefulSet is written in this round.
+pub(super) fn plan(database: &Database, seen: &ObservedState, members_change: bool) -> (Option<Step>, Finding) {
+    let changing = |message: &str| Err(("Changing", message.to_owned()));
+    let runs = should_run(database, seen);
+    let wanted = database.spec.witness.as_ref().map(|witness| stateful_set(database, witness));
+    let Some(found) = &seen.witness else {
+        // Scheduled first, it could take one of only two nodes that fit a database.
+        return match wanted.filter(|_| runs) {
+            Some(set) => ((seen.nodes.len() >= 2).then_some(Step::Apply(set)), changing("creating the witness")),
+            None => (None, Ok(())),
+        };
+    };
+    let outdated = wanted.filter(|set| runs && set.body["metadata"]["annotations"][MADE_OF] != found.made_of);
+    let members_are_steady = !members_change && seen.set.as_ref().is_some_and(|set| set.rolled_out) && copies(seen) >= 2;
+    // Without a view, only a pod that is not ready is known to have no vote.
+    let is_out = seen.view.as_ref().map_or(!found.runs || !found.rolled_out, |_| !votes(seen));
+    match outdated {
+        Some(set) if members_are_steady || is_out => (Some(Step::Apply(set)), changing("updating the witness")),
+        _ if runs != found.runs => {
+            let step = Step::Scale { set: names::witness_set(name(database)), replicas: i32::from(runs) };
+            (Some(step), changing(if runs { "starting the witness" } else { "stopping the witness" }))
+        }
+        Some(_) => (None, Err(("WaitsForCopies", "the witness is updated when both members have caught up".to_owned()))),
+        None if database.spec.running && database.spec.witness.is_none() && member(seen).is_some() => {
+            (None, changing("the witness leaves when three members have caught up"))
+        }
+        None => (None, Ok(())),
+    }
+}
+
+/// A witness that was removed from the spec keeps its vote until a third member has one.
+fn should_run(database: &Database, seen: &ObservedState) -> bool {
+    let is_needed = |view: &View| view.witness().is_some() && !view.outgrew_witness(database.spec.members);
+    let runs = seen.witness.as_ref().is_some_and(|found| found.runs);
+    database.spec.running && (database.spec.witness.is_some() || seen.view.as_ref().map_or(runs, is_needed))
+}
+
+fn copies(seen: &ObservedState) -> usize {
+    seen.view.as_ref().map_or(0, |view| copies_of(view).count())
+}
+
+fn member(seen: &ObservedState) -> Option<&Member> {
+    seen.view.as_ref()?.witness()
+}
+
+fn votes(seen: &ObservedState) -> bool {
+    member(seen).is_some_and(Member::votes)
+}
+
+/// The name of a witness that belongs to the cluster, but is down or about to restart.
+pub(super) fn absent(seen: &ObservedState) -> Option<&str> {
+    let is_steady = votes(seen) && seen.witness.as_ref().is_none_or(|found| found.rolled_out);
+    member(seen).filter(|_| !is_steady).map(|witness| witness.name.as_str())
+}
+
+/// Whether the witness that the spec asks for has its vote.
+pub(super) fn redundancy(database: &Database, seen: &ObservedState) -> Finding {
+    if database.spec.witness.is_none() || (votes(seen) && absent(seen).is_none()) {
+        return Ok(());
+    }
+    let cause = seen.witness.as_ref().and_then(|found| found.trouble.clone());
+    let cause = cause.unwrap_or_else(|| format!("see kubectl logs {}-0", names::witness_set(name(database))));
+    Err(("WitnessMissing", format!("the witness does not vote, so failover is not possible; it needs a third node: {cause}")))
+}
+
+fn stateful_set(database: &Database, witness: &WitnessSpec) -> Object {
+    let (cluster, name) = (database.name_any(), names::witness_set(name(database)));
+    let claim = template::claim(&witness.storage, witness.storage_class.as_ref().or(database.spec.storage_class.as_ref()));
+    let mut body = json!({
+        "apiVersion": Kind::StatefulSet.api_version(), "kind": Kind::StatefulSet.as_str(),
+        "metadata": template::metadata(database, &cluster),
+        "spec": {
+            "replicas": 1,
+            "serviceName": format!("{cluster}-peers"),
+            "podManagementPolicy": "Parallel",
+            "revisionHistoryLimit": 3,
+            "selector": { "matchLabels": { names::CLUSTER: cluster, names::WITNESS: "true" } },
+            "template": pod(database, witness),
+            "volumeClaimTemplates": [{ "metadata": { "name": "regent-raft" }, "spec": claim }],
+        },
+    });
+    body["metadata"]["name"] = json!(name);
+    body["metadata"]["labels"][names::WITNESS] = json!("true");
+    body["metadata"]["annotations"] = json!({ MADE_OF: print(&body.to_string()) });
+    Object { kind: Kind::StatefulSet, name, body }
+}
+
+fn pod(database: &Database, witness: &WitnessSpec) -> Value {
+    let mut members = template::pod(database, &Shape::default());
+    let mut metadata = members["metadata"].take();
+    // Without the instance label, the members' selector and spread constraint do not count it.
+    let labels = json!({ names::WITNESS: "true", "app.kubernetes.io/component": "witness", template::INSTANCE: null });
+    json_patch::merge(&mut metadata, &json!({ "labels": labels }));
+    if let Some(annotations) = metadata["annotations"].as_object_mut() {
+        annotations.retain(|key, _| SHARED.contains(&key.as_str()));
+    }
+    let mut spec = json!({
+        "automountServiceAccountToken": false,
+        "nodeSelector": witness.node_selector,
+        "tolerations": witness.tolerations,
+        "containers": [{ "name": "regent-agent", "image": "auto" }],
+    });
+    for field in ["schedulingGates", "serviceAccountName", "securityContext", "imagePullSecrets", "priorityClassName"] {
+        if let Some(value) = members["spec"].get(field) {
+            spec[field] = value.clone();
+        }
+    }
+    json!({ "metadata": metadata, "spec": spec })
+}
+
+#[cfg(test)]
+mod tests;

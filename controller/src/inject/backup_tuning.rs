@@ -1,0 +1,86 @@
+//! Annotations for large databases: the kind of base backup, its limits, and the size of the archive container.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use regent_core::EngineKind;
+use serde_json::{Value, json};
+
+use super::backup::{BackupPolicy, MEMORY, bad};
+use super::refusal::Refusal;
+use super::resources::{amount, bytes};
+
+const FULL_EVERY_DAYS: &str = "regent.dev/backup-full-every-days";
+const METHOD: &str = "regent.dev/backup-method";
+const THREADS: &str = "regent.dev/backup-threads";
+const MAX_RATE: &str = "regent.dev/backup-max-rate-mb";
+const REPLAY_CACHE: &str = "regent.dev/backup-replay-cache-mb";
+const CPU: &str = "regent.dev/backup-cpu";
+pub(super) const NAMES: [&str; 6] = [FULL_EVERY_DAYS, METHOD, THREADS, MAX_RATE, REPLAY_CACHE, CPU];
+
+/// Annotation, key in the configuration file, and valid values.
+const NUMBERS: [(&str, &str, RangeInclusive<u64>); 4] = [
+    (FULL_EVERY_DAYS, "full_every_days", 1..=365),
+    (THREADS, "threads", 1..=64),
+    (MAX_RATE, "max_rate_mb", 1..=1_000_000),
+    (REPLAY_CACHE, "replay_cache_mb", 32..=1_000_000),
+];
+const THREAD_MIB: u64 = 50;
+const REQUESTED_MIB: u64 = 128;
+const REQUESTED_CPU: &str = "50m";
+
+/// Adds them to `policy`.
+pub(super) fn read(all: &BTreeMap<String, String>, mut policy: BackupPolicy) -> Result<BackupPolicy, Refusal> {
+    for (name, key, range) in NUMBERS {
+        let Some(text) = all.get(name) else { continue };
+        let wanted = || bad(name, text, format!("give a number from {} to {}", range.start(), range.end()));
+        policy.plan[key] = json!(text.parse().ok().filter(|number: &u64| range.contains(number)).ok_or_else(wanted)?);
+    }
+    match all.get(METHOD).map(String::as_str) {
+        Some(method @ ("copy" | "stream")) => policy.plan["method"] = json!(method),
+        Some(other) => return Err(bad(METHOD, other, "use copy or stream")),
+        None => {}
+    }
+    policy.cpu = all.get(CPU).cloned();
+    if let Some(cpu) = policy.cpu.as_ref().filter(|cpu| amount(&json!(cpu)) < amount(&json!(REQUESTED_CPU))) {
+        return Err(bad(CPU, cpu, format!("use a CPU limit such as 4, at least {REQUESTED_CPU}")));
+    }
+    Ok(policy)
+}
+
+impl BackupPolicy {
+    /// Refuses combinations with which the archiver would not start, or would be killed for its memory use.
+    pub(super) fn check(&self, engine: EngineKind) -> Result<(), Refusal> {
+        if engine == EngineKind::Mysql && self.plan["method"] == "stream" {
+            return Err(bad(METHOD, "stream", "MySQL cannot stream a backup: use copy, with a scratch volume"));
+        }
+        let kept = self.plan["keep"]["days"].as_u64().unwrap_or(7);
+        if let Some((full, deadline)) = self.plan["full_every_days"].as_u64().zip(self.plan["dispose_after_days"].as_u64())
+            && deadline <= kept + full
+        {
+            let wanted = format!("use a disposal deadline above {} days, or take full backups more often", kept + full);
+            return Err(bad(FULL_EVERY_DAYS, &full.to_string(), wanted));
+        }
+        let least = REQUESTED_MIB + self.extra_mib();
+        match self.memory.as_ref().filter(|memory| self.extra_mib() > 0 && bytes(memory) < Some(least << 20)) {
+            Some(memory) => Err(bad(MEMORY, memory, format!("give at least {least}Mi for these threads and this replay cache"))),
+            None => Ok(()),
+        }
+    }
+
+    /// The archive container starts a server on each copy, with small caches.
+    pub(super) fn resources(&self, engine: EngineKind) -> Value {
+        let mib = self.extra_mib() + if engine == EngineKind::Postgres { 512 } else { 1024 };
+        let derived = if mib == 1024 { "1Gi".to_owned() } else { format!("{mib}Mi") };
+        json!({
+            "requests": { "cpu": REQUESTED_CPU, "memory": format!("{REQUESTED_MIB}Mi") },
+            "limits": { "cpu": self.cpu.as_deref().unwrap_or("1"), "memory": self.memory.as_ref().unwrap_or(&derived) },
+        })
+    }
+
+    /// Only explicit settings count: the archiver fits its defaults to the container.
+    fn extra_mib(&self) -> u64 {
+        let number = |key: &str| self.plan[key].as_u64().unwrap_or(0);
+        number("threads") * THREAD_MIB + number("replay_cache_mb")
+    }
+}

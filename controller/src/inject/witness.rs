@@ -1,0 +1,102 @@
+//! Turns the placeholder container of a witness pod into an agent without a database server.
+//!
+//! A witness has its own StatefulSet, `NAME-witness`, because all pods of one StatefulSet get the same volume size.
+
+use k8s_openapi::api::core::v1::PodSpec;
+use regent_core::pod_env;
+use serde_json::{Value, json};
+
+use super::agent::{self, AGENT, RAFT, SECRET, SECRET_DIR, STATE_DIR, TOKEN};
+use super::annotations::Annotations;
+use super::facts::Subject;
+use super::variables::InheritedVariables;
+use super::write::{complete, list};
+use super::{Options, Refusal, notifications, user};
+use crate::names::{self, ClusterName};
+
+/// The agent reads it in `regent_node::pod`.
+const VARIABLE: &str = "REGENT_WITNESS";
+
+/// Whether the placeholder is an agent already.
+pub(super) fn is_injected(spec: &PodSpec) -> bool {
+    spec.containers.iter().flat_map(|container| container.env.iter().flatten()).any(|variable| variable.name == VARIABLE)
+}
+
+/// Changes `pod`, which is the JSON of `subject`.
+pub(super) fn write(pod: &mut Value, subject: Subject<'_>, options: &Options) -> Result<(), Refusal> {
+    let (cluster, place) = check(subject, pod["metadata"]["name"].as_str().unwrap_or_default())?;
+    let annotations = Annotations::parse(subject.annotations)?;
+    let given = variables(&cluster, &annotations)?;
+    pod["metadata"]["labels"][names::CLUSTER] = json!(cluster.as_str());
+    pod["metadata"]["annotations"][names::INJECTED_BY] = json!(options.version);
+
+    let spec = &mut pod["spec"];
+    let user = subject.spec.security_context.as_ref().and_then(|pod| pod.run_as_user).unwrap_or(user::OWN);
+    let mut agent = agent::container(options, &given.env, &given.mounts, &agent::restricted(user));
+    let placeholder = &mut spec["containers"][place];
+    if placeholder["resources"].as_object().is_some_and(|resources| !resources.is_empty()) {
+        agent["resources"] = placeholder["resources"].take();
+    }
+    *placeholder = agent;
+    list(spec, "volumes")
+        .extend(agent::credentials(&cluster).into_iter().chain(notifications::volume(&annotations.notifications)));
+    spec["subdomain"] = json!(cluster.peers());
+    if spec["securityContext"]["fsGroup"].is_null() {
+        spec["securityContext"]["fsGroup"] = json!(user);
+    }
+    // On a database member's node, one failure would take two of the three votes. A third member is exempt, because it replaces
+    // the witness and may need its node.
+    let third = format!("{}-2", subject.owner.trim_end_matches(names::WITNESS_SUFFIX));
+    let apart = json!({
+        "topologyKey": "kubernetes.io/hostname",
+        "labelSelector": {
+            "matchLabels": { names::CLUSTER: cluster.as_str() },
+            "matchExpressions": [{ "key": "statefulset.kubernetes.io/pod-name", "operator": "NotIn", "values": [third] }],
+        },
+    });
+    list(&mut spec["affinity"]["podAntiAffinity"], "requiredDuringSchedulingIgnoredDuringExecution").push(apart);
+    complete(spec);
+    Ok(())
+}
+
+/// Returns the cluster and the placeholder's index.
+fn check(Subject { owner, labels, spec, .. }: Subject<'_>, pod: &str) -> Result<(ClusterName, usize), Refusal> {
+    let members = owner.strip_suffix(names::WITNESS_SUFFIX);
+    let members = members.ok_or(Refusal::Witness("the name of the database's StatefulSet followed by -witness"))?;
+    let place = spec.containers.iter().position(|container| container.name == AGENT);
+    let place = place.ok_or(Refusal::Witness("the placeholder container {name: regent-agent, image: auto}"))?;
+    if pod != format!("{owner}-0") {
+        return Err(Refusal::Witness("replicas: 1"));
+    }
+    if !spec.volumes.iter().flatten().any(|volume| volume.name == RAFT && volume.persistent_volume_claim.is_some()) {
+        return Err(Refusal::Witness("a volumeClaimTemplate named regent-raft, because its vote must survive a restart"));
+    }
+    if spec.host_network == Some(true) {
+        return Err(Refusal::HostNetwork);
+    }
+    Ok((ClusterName::parse(labels.get(names::CLUSTER).map_or(members, String::as_str))?, place))
+}
+
+fn variables(cluster: &ClusterName, annotations: &Annotations) -> Result<InheritedVariables, Refusal> {
+    let engine = annotations.engine.ok_or(Refusal::Witness("the annotation regent.dev/engine: mysql, mariadb or postgres"))?;
+    annotations.check_settings(engine)?;
+    let mut given = InheritedVariables::default();
+    notifications::give(&mut given, &annotations.notifications);
+    let mut values = vec![
+        (VARIABLE, true.to_string()),
+        (pod_env::CLUSTER, cluster.to_string()),
+        (pod_env::ENGINE, engine.to_string()),
+        (pod_env::SUBDOMAIN, cluster.peers()),
+        (pod_env::TOKEN_NEEDS_TLS, (!annotations.plain_token).to_string()),
+        ("REGENTCTL_TOKEN_FILE", format!("{SECRET_DIR}/token")),
+        ("REGENT_LOG_FORMAT", "json".to_owned()),
+    ];
+    values.extend(annotations.settings.clone().map(|settings| (pod_env::SETTINGS, settings)));
+    given.env = agent::environment(values, &given.env);
+    given.mounts.extend([
+        json!({ "name": RAFT, "mountPath": STATE_DIR }),
+        json!({ "name": SECRET, "mountPath": SECRET_DIR, "readOnly": true }),
+        agent::token(TOKEN),
+    ]);
+    Ok(given)
+}
