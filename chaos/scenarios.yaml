@@ -76,6 +76,14 @@ rows:
     needs: [root, micromamba]
     seconds: 150
     run: chaos/manual/run.sh test_units.py
+  - name: setup/join
+    needs: [root]
+    seconds: 240
+    run: chaos/manual/fresh.sh $ENGINE test_setup.py -k 'page or refusals or interrupted'
+  - name: setup/data
+    needs: [root]
+    seconds: 270
+    run: chaos/manual/fresh.sh $ENGINE test_setup.py -k 'backups or witness or adoption'
   - name: packages/install
     needs: [root]
     seconds: 270

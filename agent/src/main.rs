@@ -430,7 +430,8 @@ fn check(path: &std::path::Path) -> anyhow::Result<()> {
             .read()
             .map_err(|why| anyhow::anyhow!(Reason::ClientRulesInvalid.tag(format!("client authentication rules: {why}"))))?;
     }
-    if let Some(backup) = &config.backup {
+    // A plain witness uses only the schedule, and need not have the repository's keys.
+    if let Some(backup) = config.backup.as_ref().filter(|_| config.database.is_some()) {
         regent_archive::Store::open(&backup.settings())?;
     }
     println!("{}: good; member {} of {} ({})", path.display(), config.member.name, config.cluster, config.engine);

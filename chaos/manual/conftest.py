@@ -6,4 +6,4 @@ from page import Page
 @pytest.fixture
 def empty_hosts() -> None:
     if succeeds("db1", "test -d /etc/regent"):
-        Page("start/linux").paste("Rollback")
+        Page("start/linux-manual").paste("Rollback")

@@ -18,7 +18,7 @@ EXAMPLE_TIME = "2026-11-21 10:59:59+01"
 @pytest.fixture
 def cluster() -> None:
     if not succeeds("db1", "test -d /etc/regent"):
-        Page("start/linux").paste(*PREPARE_HOSTS, "Start the cluster", "Check")
+        Page("start/linux-manual").paste(*PREPARE_HOSTS, "Start the cluster", "Check")
     promote_m1()
     sql(CREATE_ORDERS)
 
@@ -41,7 +41,7 @@ def before_damage(backups: None) -> dict[str, str]:
 
 
 def test_install(empty_hosts: None) -> None:
-    page = Page("start/linux")
+    page = Page("start/linux-manual")
     page.paste(*PREPARE_HOSTS, "Start the cluster", "Check")
     sql(CREATE_ORDERS)
     assert orders(member=2) == ORDERS
@@ -164,7 +164,7 @@ def test_major_upgrade(backups: None) -> None:
 
 
 def test_adopt(empty_hosts: None) -> None:
-    Page("start/linux").paste(*PREPARE_HOSTS)
+    Page("start/linux-manual").paste(*PREPARE_HOSTS)
     run(
         "db1",
         """pg_createcluster 17 main --locale C.UTF-8 -o listen_addresses='*' -o work_mem=7MB \
@@ -185,4 +185,4 @@ def test_adopt(empty_hosts: None) -> None:
     assert orders(port=5432) == [*ORDERS, 1001]
     page.assert_all_executed()
     run("db1", "pg_dropcluster --stop 17 main")
-    Page("start/linux").paste("Rollback")
+    Page("start/linux-manual").paste("Rollback")

@@ -106,7 +106,7 @@ def stop(member):
 
 @pytest.mark.rerun_on_timeout
 def test_units(empty_hosts):
-    Page("start/linux").paste(*PREPARE_HOSTS)
+    Page("start/linux-manual").paste(*PREPARE_HOSTS)
     start_old_server()
     adopt()
     back_up()

@@ -43,7 +43,7 @@ pub(crate) fn run(plan: &Plan, old: &Instance, options: &AdoptOptions, lock: &Fi
     execute(command(Path::new(CONFIG), old, options)?.stdin(lock.try_clone()?), false)?;
     apply::disable(old)?;
     // The adoption has added files that the agent cannot read yet.
-    apply::shared_files(&plan.config)?.iter().try_for_each(apply::write)
+    apply::shared_files(&plan.config, false)?.iter().try_for_each(apply::write)
 }
 
 fn command(config: &Path, old: &Instance, options: &AdoptOptions) -> anyhow::Result<Command> {
@@ -62,6 +62,7 @@ fn execute(command: &mut Command, verbose: bool) -> anyhow::Result<()> {
         eprint!("{}", String::from_utf8_lossy(&output.stdout));
     }
     let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "cannot adopt the existing data: {}", error.trim().trim_start_matches("regent: "));
+    let error = error.trim().trim_start_matches("regent: ");
+    ensure!(output.status.success(), "cannot adopt the existing data. Resolve this, and repeat `regent init`: {error}");
     Ok(())
 }

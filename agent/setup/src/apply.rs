@@ -12,7 +12,7 @@ use regent_node::config::Config;
 use regent_sys::file;
 
 use crate::instance::Instance;
-use crate::plan::{File, Plan, Readers};
+use crate::plan::{File, Plan, Readers, is_shareable};
 use crate::{AGENT_DIR, CA_DIR, CONFIG, ETC, TLS_DIR, config_text, host};
 
 /// Exists from the first change until the cluster has the member.
@@ -78,7 +78,11 @@ pub(crate) fn prepare(plan: &Plan) -> anyhow::Result<()> {
         fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
         host::run("chown", &[&format!("{user}:"), &parent.to_string_lossy()])?;
     }
-    plan.files.iter().try_for_each(write)?;
+    // The configuration comes last. Once it exists, the operator may have edited any of the files.
+    if !Path::new(CONFIG).exists() {
+        plan.files.iter().try_for_each(write)?;
+        write(&File::new(CONFIG, Readers::AgentAndArchiver, &plan.config))?;
+    }
     plan.disable.iter().try_for_each(disable)
 }
 
@@ -87,7 +91,13 @@ pub(crate) fn start(plan: &Plan) -> anyhow::Result<()> {
     systemctl(&["enable", "--now"], plan)
 }
 
-pub(crate) fn systemctl(action: &[&str], plan: &Plan) -> anyhow::Result<()> {
+/// Makes way for a plan with another member ID.
+pub(crate) fn withdraw(plan: &Plan) -> anyhow::Result<()> {
+    systemctl(&["disable", "--now"], plan)?;
+    fs::remove_file(CONFIG).context(CONFIG)
+}
+
+fn systemctl(action: &[&str], plan: &Plan) -> anyhow::Result<()> {
     let arguments: Vec<&str> = action.iter().copied().chain(plan.units.iter().map(String::as_str)).collect();
     host::run("systemctl", &arguments).map(drop)
 }
@@ -138,13 +148,13 @@ pub(crate) fn certificates(id: MemberId) -> anyhow::Result<Vec<File>> {
 }
 
 /// The files in `/etc/regent` that `config` names. The archiver gets no API token.
-pub(crate) fn shared_files(config: &str) -> anyhow::Result<Vec<File>> {
+pub(crate) fn shared_files(config: &str, witness: bool) -> anyhow::Result<Vec<File>> {
     let for_archiver = config_text::without(config, &["token_file", "named_tokens_file", "notifications"]);
-    let for_archiver = config_text::named_files(&for_archiver)?;
+    let for_archiver = config_text::named_files(&for_archiver, witness)?;
     let copy = |path| {
         let readers = if for_archiver.contains(path) { Readers::AgentAndArchiver } else { Readers::Agent };
         Ok(File::new(path, readers, read(path)?))
     };
-    let named = config_text::named_files(config)?;
-    named.iter().filter(|path| path.starts_with(ETC)).map(copy).collect()
+    let named = config_text::named_files(config, witness)?;
+    named.iter().filter(|path| is_shareable(path)).map(copy).collect()
 }

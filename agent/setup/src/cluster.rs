@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use regent_client::{Connection, Request};
-use regent_core::message::Role;
+use regent_core::message::{Role, ServerStatus};
 use regent_core::state::SyncMode;
 use regent_core::view::ClusterView;
 use regent_core::{MemberId, Reason};
@@ -70,11 +70,15 @@ pub(crate) async fn wait_until_ready(config: &Config, limit: Duration) -> anyhow
 
 fn not_ready(view: &ClusterView, id: MemberId) -> Option<String> {
     let Some(me) = view.members.iter().find(|member| member.id == id) else { return Some("it is not a member".to_owned()) };
+    if me.server == ServerStatus::Recloning {
+        return Some("it is cloning the data".to_owned());
+    }
     let (is_ready, otherwise) = match me.role {
         _ if view.members.len() > 2 && !me.standing.is_empty() => (false, "it has no vote yet"),
         Role::Witness => (true, ""),
         Role::Replica if view.sync.mode == SyncMode::Async => (true, ""),
         Role::Replica => (me.in_sync_set && view.sync.mode == SyncMode::Sync, "it is not in the sync set yet"),
+        _ if view.primary.is_some_and(|primary| primary != id) => (false, "it does not replicate yet"),
         _ => (me.writable, &*view.status),
     };
     (!is_ready).then(|| if me.why_not.is_empty() { otherwise } else { &me.why_not }.to_owned())

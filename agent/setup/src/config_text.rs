@@ -137,8 +137,8 @@ pub(crate) fn parse(text: &str) -> anyhow::Result<Config> {
     serde_saphyr::from_str(text).with_context(|| Reason::ConfigInvalid.tag("cannot use the first host's configuration"))
 }
 
-/// The values of all `…_file` keys, except database parameters.
-pub(crate) fn named_files(text: &str) -> anyhow::Result<Vec<PathBuf>> {
+/// The values of all `…_file` keys, except database parameters. A witness gets no key to the database or its backups.
+pub(crate) fn named_files(text: &str, witness: bool) -> anyhow::Result<Vec<PathBuf>> {
     fn collect(key: &str, value: &Value) -> Vec<PathBuf> {
         match value {
             Value::String(path) if key.ends_with("_file") => vec![path.into()],
@@ -147,7 +147,8 @@ pub(crate) fn named_files(text: &str) -> anyhow::Result<Vec<PathBuf>> {
             _ => Vec::new(),
         }
     }
-    Ok(collect("", &serde_saphyr::from_str(text)?))
+    let text = without(text, if witness { &["database", "backup"] } else { &[] });
+    Ok(collect("", &serde_saphyr::from_str(&text)?))
 }
 
 #[cfg(test)]
@@ -172,12 +173,11 @@ mod tests {
         assert!(config.backup.is_some() && text.contains("# Nightly") && !config.own_info().tags.nofailover);
         assert_eq!((&*config.cluster, &*config.database_address()), ("null", "[fd00::2]:3306"));
         assert_eq!(config.database.unwrap().cache_mb, 512);
+        assert!(named_files(&text, false).unwrap().contains(&"/etc/regent/s3".into()));
     }
 
     #[test]
-    fn a_witness_needs_no_database_password() {
-        let mut files = named_files(&inherit(None)).unwrap();
-        files.sort();
-        assert_eq!(files, ["/etc/regent/s3", "/etc/regent/token"].map(PathBuf::from));
+    fn a_witness_needs_no_database_password_or_backup_key() {
+        assert_eq!(named_files(&inherit(None), true).unwrap(), [Path::new("/etc/regent/token")]);
     }
 }

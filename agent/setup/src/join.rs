@@ -101,8 +101,8 @@ async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
     let candidate = Candidate { address: args.options.address.unwrap_or(client.local), witness: args.witness };
     let (machine, disable) = inspect(&args.options, candidate, &cluster)?;
     let draft = Plan { disable, ..Plan::new(&cluster.config, cluster.next_id, &machine, &cluster.members)? };
-    for file in config_text::named_files(&draft.config)? {
-        ensure!(file.starts_with(ETC) || file.exists(), "the configuration names {}: copy it to this host", file.display());
+    for file in config_text::named_files(&draft.config, args.witness)? {
+        ensure!(plan::is_shareable(&file) || file.exists(), "the configuration names {}: copy it to this host", file.display());
     }
     let _listeners = apply::preflight(&draft)?;
     protocol::require_open("this host", &cluster.endpoints).await?;
@@ -113,6 +113,8 @@ async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
     let deadline = Instant::now() + args.options.timeout;
     while Instant::now() < deadline {
         if let Some(Grant { id, members, files }) = client.call(Call::Admit(candidate)).await? {
+            let stays_inside = files.iter().all(|file| plan::is_shareable(&file.path));
+            ensure!(stays_inside, "{} sent a file outside {ETC}: check whether that host is compromised", args.service);
             let mut plan = Plan { disable: draft.disable, ..Plan::new(&cluster.config, id, &machine, &members)? };
             plan.files.extend(files);
             return Ok(plan);
@@ -152,7 +154,7 @@ async fn enter(plan: &Plan, limit: Duration) -> anyhow::Result<bool> {
         cluster::wait(&config, limit, |view| (view.next_id <= plan.id).then(|| "it is not admitted yet".to_owned())).await?;
     let is_member = view.members.iter().any(|member| member.id == plan.id);
     if !is_member {
-        apply::systemctl(&["disable", "--now"], plan)?;
+        apply::withdraw(plan)?;
     }
     Ok(is_member)
 }

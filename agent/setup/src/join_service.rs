@@ -147,7 +147,7 @@ async fn describe(view: &ClusterView) -> anyhow::Result<Description> {
 fn admit(config: &Config, view: &ClusterView, candidate: Candidate) -> anyhow::Result<Option<Grant>> {
     let Some(id) = next_id(view.next_id, last_issued()) else { return Ok(None) };
     let (text, others) = (apply::read(CONFIG)?, members(view));
-    let mut files = apply::shared_files(&config_text::without(&text, if candidate.witness { &["database"] } else { &[] }))?;
+    let mut files = apply::shared_files(&text, candidate.witness)?;
     // If this host listed only itself, it would bootstrap a second cluster after losing its disk.
     let all = plan::with_member(&others, Peer::new(id, candidate.address, candidate.witness, config));
     apply::write(&File::new(CONFIG, Readers::AgentAndArchiver, config_text::with_members(&text, &all)?))?;

@@ -53,7 +53,7 @@ impl Plan {
         let members = with_member(others, Peer::new(id, machine.address, machine.server.is_none(), &like));
         let config = config_text::for_member(template, id, machine, &members)?;
         let ctl = config_text::with_addresses(&format!("ca: {TLS_DIR}/ca.pem\ntoken_file: {ETC}/token\n"), &members);
-        let mut files = vec![File::new(CONFIG, Readers::AgentAndArchiver, &config), File::new(CTL_CONFIG, Readers::Agent, ctl)];
+        let mut files = vec![File::new(CTL_CONFIG, Readers::Agent, ctl)];
         let mut units = vec!["regent-agent".to_owned()];
         if let (Some(server), Some(database)) = (&machine.server, &like.database) {
             files.extend(drop_ins(server, &database.data_dir)?);
@@ -95,6 +95,11 @@ pub(crate) fn with_member(others: &[Peer], new: Peer) -> Vec<Peer> {
     let mut members: Vec<Peer> = others.iter().filter(|other| other.peer != new.peer).cloned().collect();
     members.push(new);
     members
+}
+
+/// Whether one host may give this file to another, which writes it as root.
+pub(crate) fn is_shareable(path: &Path) -> bool {
+    path.parent().is_some_and(|parent| parent.starts_with(ETC)) && !path.iter().any(|part| part == "..")
 }
 
 fn drop_ins(server: &Server, data_dir: &Path) -> anyhow::Result<[File; 2]> {
@@ -149,6 +154,12 @@ pub(crate) fn server_settings(server: &Server, cache_mb: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_files_of_regents_configuration_are_shared() {
+        let paths = ["/etc/regent/tls/ca.pem", "/etc/regent/../shadow", "/etc/regent-proxy/token", "/etc/regent"];
+        assert_eq!(paths.map(|path| is_shareable(Path::new(path))), [true, false, false, false]);
+    }
 
     #[test]
     fn the_instance_with_data_is_adopted_and_two_need_a_choice() {

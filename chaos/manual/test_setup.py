@@ -1,0 +1,345 @@
+"""`regent init` and `regent join` on the machines of fresh.sh, whose distribution's database server is running."""
+
+import json
+import os
+import shlex
+import socket
+import ssl
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from page import Page, execute, init_pid, run
+
+ENGINE = os.environ["ENGINE"]
+HOSTS = ("db1", "db2", "db3")
+# The machines share one host's memory and cores.
+INIT = "regent init --cache-mb 128 --lease-ms 9000"
+JOIN = "regent join --cache-mb 128"
+SERVICE = "10.0.0.1:7002"
+OLD_UNIT = "postgresql@17-main" if ENGINE == "postgres" else ENGINE
+PORT = 5432 if ENGINE == "postgres" else 3306
+
+
+@pytest.fixture(autouse=True)
+def fresh_hosts():
+    Page("start/linux").paste("Install the package")
+    # Spares the primary its wait for a successor.
+    for host in HOSTS:
+        execute(
+            host,
+            "systemctl stop --no-block 'regent-*'; systemctl kill -s KILL 'regent-*'",
+        )
+    Page("start/linux").paste("Rollback")
+    for host in HOSTS:
+        run(host, f"systemctl enable --now {OLD_UNIT}")
+
+
+def as_json(host, command):
+    return json.loads(run(host, f"{command} --json 2>errors || {{ cat errors; false; }}"))
+
+
+def client(password, port=6001):
+    """A command that takes a query, for the router of the host that runs it."""
+    address = "10.0.0.${HOSTNAME#db}"
+    if ENGINE == "postgres":
+        return f"PGPASSWORD={password} timeout 20 psql -h {address} -p {port} -U app -Atqc"
+    return f"MYSQL_PWD={password} timeout 20 {ENGINE} -h {address} -P {port} -u app app 2>>sql-errors -Ne"
+
+
+def on_old_server(host, *statements):
+    command = "cd /; runuser -u postgres -- psql -Atqc" if ENGINE == "postgres" else f"{ENGINE} -Ne"
+    for statement in statements:
+        run(host, f"{command} {shlex.quote(statement)}")
+
+
+@contextmanager
+def nothing_changes():
+    script = f"""find /etc/regent /etc/systemd/system /var/lib/regent/{{ca,setup.json}} -printf '%p %C@\n'; ls /var/lib/regent
+        systemctl show -p Id,MainPID {OLD_UNIT} regent-agent regent-supervisor regent-join"""
+    before = [execute(host, f"set +e; {script}").stdout for host in HOSTS]
+    yield
+    assert [execute(host, f"set +e; {script}").stdout for host in HOSTS] == before
+
+
+def refused(host, command, message):
+    with nothing_changes():
+        result = execute(host, command)
+    print(result.stdout)
+    assert result.returncode == 1 and message in result.stdout and len(result.stdout.splitlines()) == 1
+
+
+@contextmanager
+def firewall(host, match):
+    chains = "".join(f"chain {hook} {{ type filter hook {hook} priority 0; {match} drop; }}; " for hook in ("input", "output"))
+    run(host, f"nft 'table inet test {{ {chains}}}'")
+    yield
+    run(host, "nft delete table inet test")
+
+
+def kill_before(host, command, systemctl_arguments):
+    """Kills `command` when it calls systemctl with these arguments."""
+    shim = f'#!/bin/sh\ncase "$*" in "{systemctl_arguments}"*) kill -9 $VICTIM; exit 1;; esac\nexec /usr/bin/systemctl "$@"'
+    run(
+        host,
+        f"mkdir -p shim; echo {shlex.quote(shim)} > shim/systemctl; chmod +x shim/systemctl",
+    )
+    run(
+        host,
+        f"(VICTIM=$BASHPID PATH=/root/shim:$PATH exec {command}) || echo status $?",
+        "status 137",
+    )
+
+
+def cluster(host):
+    return json.loads(run(host, f"curl -fs http://10.0.0.{host[-1]}:8008/cluster"))
+
+
+def assert_synchronous(replicas):
+    view = cluster("db1")
+    assert [view["sync"][key] for key in ("mode", "required_acks", "members")] == [
+        "sync",
+        1,
+        replicas,
+    ]
+    assert [member["standing"] for member in view["members"]] == [""] * 3, "all three vote"
+
+
+def test_page_and_repetition():
+    with nothing_changes():
+        assert OLD_UNIT in as_json("db1", "regent init --dry-run")["steps"][1]
+    page = Page("start/linux")
+    token = page.paste("Install the package", "Create the cluster", values={"regent init": INIT}).split()[-1]
+    with nothing_changes():
+        run(
+            "db2",
+            f"{JOIN} {SERVICE} --token {token} --dry-run",
+            "Dry run: nothing was changed.",
+        )
+    page.paste("Join the other hosts", "Check", values={"regent join": JOIN, "TOKEN": token})
+    assert_synchronous([2, 3])
+
+    key = run("db1", "sed -n 2p /var/lib/regent/ca/ca.key")
+    search = f"grep -rlsF -D skip -e {key} /etc/regent /var/lib/regent --exclude-dir=db || true"
+    assert [run(host, search) for host in HOSTS] == [
+        "/var/lib/regent/ca/ca.key",
+        "",
+        "",
+    ]
+    assert run("db1", f"runuser -u regent -- {search}") == ""
+
+    assert as_json("db1", INIT)["changed"] is False
+    with nothing_changes():
+        assert as_json("db2", f"{JOIN} {SERVICE} --token {token}")["changed"] is False
+    refused("db1", "regent init --cluster other", "--cluster contradicts")
+    refused("db2", "regent init", "already in cluster shop")
+
+    # The first host must not bootstrap a second cluster when it has lost its disk.
+    run(
+        "db1",
+        "systemctl stop regent-agent regent-supervisor; rm -r /var/lib/regent/{agent,db}; regentctl list",
+    )
+    run("db1", "systemctl start regent-supervisor regent-agent")
+    run("db1", "journalctl -u regent-agent -n 20", "…m1 is bound to a different Raft directory…", poll=True)
+    page.paste("Rollback")
+    page.assert_all_executed()
+
+
+def test_refusals():
+    replaced = as_json("db1", INIT)["token"]
+    token = as_json("db1", INIT)["token"]
+    join = f"{JOIN} {SERVICE} --token"
+    refused("db2", f"{join} {token[:-1]}", "token is malformed")
+    refused("db2", f"{join} {replaced}", "token is wrong")
+    refused("db2", f"{join} {token[:-64]}{'0' * 64}", "does not match the join token")
+    for target, port in ((1, 7002), (1, 7001), (1, PORT), (2, 7001), (2, PORT)):
+        with firewall("db2", f"ip daddr 10.0.0.{target} tcp dport {port}"):
+            refused("db2", f"{join} {token}", f"cannot reach 10.0.0.{target}:{port}")
+    for banner in (
+        "postgres (PostgreSQL) 15.1",
+        "mysqld  Ver 8.0.40",
+        "mariadbd  Ver 10.11.9-MariaDB",
+    ):
+        run("db2", f"""printf '#!/bin/sh\necho "{banner}"' > other; chmod +x other""")
+        refused("db2", f"{join} {token} --server /root/other", f"the cluster needs {ENGINE}")
+    on_old_server("db2", "CREATE DATABASE mine")
+    refused("db2", f"{join} {token}", "holds data")
+    on_old_server("db2", "DROP DATABASE mine")
+
+    with mock_service("0.0.1", connections=1) as address:
+        refused("db2", f"{JOIN} {address} --token {token}", "runs Regent 0.0.1")
+    with mock_service(run("db1", "regent --version").split()[1], connections=2) as address:
+        refused("db2", f"{JOIN} {address} --token {token}", "invalid peer certificate")
+
+    expired = as_json("db1", f"{INIT} --token-ttl 10s")["token"]
+    run("db1", "! systemctl is-active regent-join", poll=True)
+    refused("db2", f"{join} {expired}", "token expired")
+    assert cluster("db1")["next_id"] == 2
+
+
+@contextmanager
+def mock_service(version, connections):
+    """Presents the right CA, but only a member's certificate. It must never receive the secret."""
+    tls = Path(f"/proc/{init_pid('db1')}/root/etc/regent/tls")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tls / "m1.pem", tls / "m1.key")
+
+    def serve():
+        with context.wrap_socket(listener.accept()[0], server_side=True) as stream:
+            request = stream.recv(4096)
+            stream.sendall(json.dumps({"Ok": {"version": version, "ca": (tls / "ca.pem").read_text()}}).encode() + b"\n")
+            return request
+
+    with (
+        socket.create_server(("10.0.0.254", 0)) as listener,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        listener.settimeout(60)
+        served = [pool.submit(serve) for _ in range(connections)]
+        yield f"10.0.0.254:{listener.getsockname()[1]}"
+    assert [one.result() for one in served if not one.exception()] == [b'"Hello"\n']
+
+
+def test_interrupted_commands_resume():
+    init = f"{INIT} --data-dir /srv/volume/data"
+    run("db1", "mkdir -p /srv/volume/data.old")
+    refused("db1", init, "/srv/volume is not empty")
+    run("db1", "rmdir /srv/volume/data.old")
+    kill_before("db1", init, "disable")
+    run("db1", "echo edited > /etc/regent/app")
+    kill_before("db1", init, "enable")
+    join = f"{JOIN} {SERVICE} --token {as_json('db1', f'umask 077; {init}')['token']}"
+    kill_before("db2", join, "enable")
+    # db2 misses its turn.
+    run("db1", "touch -d '-1 min' /var/lib/regent/ca/m2.pem")
+    kill_before("db3", join, "disable")
+    assert [as_json(host, join)["member"] for host in ("db3", "db2")] == ["m3", "m4"]
+    assert_synchronous([3, 4])
+    run("db2", f"test -d /srv/volume/data; {client('edited')} 'SELECT 1'")
+
+
+def test_a_new_member_inherits_backups():
+    token = as_json("db1", INIT)["token"]
+    section = 'exchange: /var/lib/regent/exchange\nbackup: { store: "file:///var/backups/regent" }'
+    run("db1", f"echo '{section}' >> /etc/regent/regent.yaml; install -d -g regent-archive -m 2770 /var/lib/regent/exchange")
+    run("db1", "systemctl kill -s KILL regent-agent; systemctl start regent-archive")
+    run("db2", f"{JOIN} {SERVICE} --token {token}")
+    run("db1", "regentctl switchover --to m2 --yes")
+    run("db2", "systemctl is-active regent-archive; regentctl backup status", "backups: restorable up to …", poll=True)
+
+
+def test_witness_and_the_loss_of_each_host():
+    token = as_json("db1", INIT)["token"]
+    run(
+        "db2",
+        f"{JOIN} {SERVICE} --token {token}",
+        "…Automatic failover needs a third member…",
+    )
+    binary = {
+        "postgres": "/usr/lib/postgresql/17/bin/postgres",
+        "mysql": "/usr/sbin/mysqld",
+        "mariadb": "/usr/sbin/mariadbd",
+    }
+    run("db3", f"systemctl stop {OLD_UNIT}; mv {binary[ENGINE]} server")
+    Page("start/two-machines").paste("Set up the cluster", values={"TOKEN": token})
+    run("db3", f"mv server {binary[ENGINE]}; test ! -e /etc/regent/admin")
+    assert_synchronous([2])
+    sql = client(run("db1", "cat /etc/regent/app"))
+    run("db1", f"{sql} 'CREATE TABLE orders (id bigint PRIMARY KEY)'")
+    acknowledged = set()
+    for lost, writer, mode in (
+        ("db3", "db2", "sync"),
+        ("db2", "db1", "degraded"),
+        ("db1", "db3", "degraded"),
+    ):
+        insert = f'id=$(date +%s%N); {sql} "INSERT INTO orders VALUES ($id)" && echo $id >> acked; sleep 0.1'
+        run(
+            writer,
+            f"touch acked; (until [ -e stop ]; do {insert}; done; rm stop) &> writer.log &",
+        )
+        wait_for_writes(writer)
+        units = "regent-agent" if lost == "db3" else "regent-agent regent-supervisor"
+        with firewall(lost, ""):
+            run(
+                lost,
+                f"systemctl stop --no-block {units}; systemctl kill -s KILL {units} || true",
+            )
+            wait_for_writes(writer)
+            run(
+                writer,
+                "regentctl list",
+                "m2 serves…" if lost == "db1" else "m1 serves…",
+                poll=True,
+            )
+            assert cluster(writer)["sync"]["mode"] == mode
+            acknowledged |= set(
+                run(
+                    writer,
+                    "touch stop; while [ -e stop ]; do sleep 0.1; done; cat acked",
+                ).split()
+            )
+            assert acknowledged <= set(run(writer, f"{sql} 'SELECT id FROM orders'").split())
+        run(lost, f"systemctl start {units}")
+        run(
+            lost,
+            "for id in 1 2; do curl -fso /dev/null http://10.0.0.$id:8008/read-only-sync; done",
+            poll=True,
+        )
+        run(lost, f"{sql} 'SELECT 1'", poll=True)
+
+
+def wait_for_writes(host):
+    before = int(run(host, "wc -l < acked"))
+    run(host, f"[ $(wc -l < acked) -gt {before + 5} ]", poll=True)
+
+
+def test_adoption_and_simultaneous_joins():
+    """The last test, because it takes db1's original data directory."""
+    # Overlayfs cannot rename a directory of the image.
+    data = "/var/lib/postgresql" if ENGINE == "postgres" else "/var/lib/mysql"
+    run("db1", f"systemctl stop {OLD_UNIT}; mv {data} {data}.copy; mv {data}.copy {data}; systemctl start {OLD_UNIT}")
+    if ENGINE == "postgres":
+        on_old_server("db1", "CREATE USER app PASSWORD 'old'", "CREATE DATABASE app OWNER app")
+        run(
+            "db1",
+            "echo 'host all all 10.0.0.0/24 scram-sha-256' >> /etc/postgresql/17/main/pg_hba.conf",
+        )
+        blocker = "CREATE UNLOGGED TABLE app.public.blocker AS SELECT 1"
+    else:
+        on_old_server(
+            "db1",
+            "CREATE USER app IDENTIFIED BY 'old'",
+            "CREATE DATABASE app",
+            "GRANT ALL ON app.* TO app",
+        )
+        blocker = "CREATE TABLE blocker (id int) ENGINE=MyISAM"
+    old = client("old", PORT).replace("10.0.0.${HOSTNAME#db}", "127.0.0.1")
+    run(
+        "db1",
+        f"{old} 'CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (7); {blocker}'",
+    )
+    with nothing_changes():
+        run("db1", f"! {INIT}", "…blocker…\n…[SourceNotEligible]")
+        run(
+            "db1",
+            f"{old} 'DROP TABLE blocker'; {INIT} --dry-run",
+            "Stop the server on … and adopt its data.",
+        )
+    kill_before("db1", INIT, "disable")
+    run("db1", "flock /run/regent-setup.lock true")
+    kill_before("db1", INIT, "enable")
+    token = as_json("db1", INIT)["token"]
+    joins = (
+        f"REGENT_JOIN_TOKEN={token} {JOIN} {SERVICE}",
+        f"echo {token} > token; {JOIN} {SERVICE} --token-file token",
+    )
+    with ThreadPoolExecutor() as pool:
+        assert {joined["member"] for joined in pool.map(as_json, HOSTS[1:], joins)} == {
+            "m2",
+            "m3",
+        }
+    assert_synchronous([2, 3])
+    for host in HOSTS:
+        for port in (PORT, 6001):
+            run(host, f"{client('old', port)} 'SELECT id FROM orders'", "7")
