@@ -35,10 +35,22 @@ function useBackups() {
   return { status, listed, problem, source: shown?.name, error, restore, keepers, blocker, activity };
 }
 
+/** Returns the member that accepted. If there is a backup host, it is a witness, and all others refuse. */
+async function requestBackup([member, ...others]: (string | undefined)[]): Promise<string | undefined> {
+  try {
+    await post(member, "backups");
+    return member;
+  } catch (error) {
+    if (others.length === 0 || !String(error).includes("[WrongMember]")) throw error;
+    return requestBackup(others);
+  }
+}
+
 export function Backups() {
   const cluster = useCluster();
   const { status, listed, problem, source, error, restore, keepers, blocker, activity } = useBackups();
-  const backUp = useMutation({ mutationFn: (member?: string) => post(member, "backups") });
+  const backUp = useMutation({ mutationFn: requestBackup });
+  const witnesses = cluster.members.filter(({ server }) => server === "witness").map(({ name }) => name);
   const unseen = cluster.members.filter((member) => member.unreachable).map(({ name }) => name);
   if (hasStatus(error, 404)) {
     const advice = mode.kubernetes
@@ -57,7 +69,7 @@ export function Backups() {
       needs="operate"
       blocker={quorumBlocker(cluster)}
       disabled={backUp.isPending}
-      onClick={() => backUp.mutate(backupMember(cluster))}
+      onClick={() => backUp.mutate([backupMember(cluster), ...witnesses])}
     >
       Back up now
     </Action>
@@ -67,7 +79,7 @@ export function Backups() {
       <ErrorNotice error={backUp.error} />
       {backUp.isSuccess && (
         <Notice tone="info">
-          Base backup requested on {backUp.variables} at {utc(backUp.submittedAt)} UTC.
+          Base backup requested on {backUp.data} at {utc(backUp.submittedAt)} UTC.
         </Notice>
       )}
       {problem && <Notice tone="warn">{withCode(`${source}: ${problem}`)}</Notice>}
