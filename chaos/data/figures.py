@@ -1,4 +1,4 @@
-"""Options and output of the maintenance demo and the benchmark."""
+"""Options and output of demos and benchmarks."""
 
 import json
 import os
