@@ -10,14 +10,14 @@ shellcheck ./*.sh
 "$tools/venv/bin/ruff" format --quiet --no-cache --config lint/ruff.toml --diff python ../../benches ../{blackbox,compat,console,data,manual,pods,proxy,reference}
 "$tools/venv/bin/ruff" check --quiet --no-cache --config lint/ruff.toml python ../../benches ../{blackbox,compat,console,data,manual,pods,proxy,reference}
 "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --python-executable "$cache/python/venv/bin/python" python
-for suite in ../{blackbox,compat,console,data,manual,pods,reference}; do
+for suite in ../{blackbox,compat,console,data,manual,pods,reference} ../../benches/{backup,retention}; do
   MYPYPATH=../blackbox:../data:../console "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --exclude '(test_.*|conftest)\.py' "$suite"
 done
 drivers=("$cache"/python/venv/lib/python*/site-packages)
 PYTHONPATH=${drivers[0]} MYPYPATH=../blackbox:../data "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" \
   --follow-untyped-imports --untyped-calls-exclude pymysql --exclude '(test_.*|conftest)\.py' ../proxy ../proxy/test_{benchmark,maintenance}.py
 
-unformatted=$(gofmt -l go)
+unformatted=$(gofmt -l go ../pods/health)
 [ -z "$unformatted" ] || { echo "lint: run gofmt -w on $unformatted" >&2; exit 1; }
 go -C go vet .
 

@@ -30,3 +30,8 @@ def test_backups_of_2485ba03_restore_and_that_release_restores_ours():
         cluster.back_up()
         cluster.db.sql("DELETE FROM orders", "gen")
         assert_restores(cluster, names, released)
+
+        cluster.config["backup"]["full_every_days"] = 7
+        assert "-full" in cluster.first.regent("backup") and "-incr" in cluster.first.regent("backup")
+        for programs in (PROGRAMS, released):
+            assert_restores(cluster, names, programs)
