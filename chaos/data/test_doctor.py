@@ -4,6 +4,7 @@ import ctypes
 import http.server
 import json
 import os
+import re
 import shutil
 import subprocess
 import threading
@@ -20,15 +21,8 @@ class Witness(Member):
         return super().entry() | {"witness": True, "database": ""}
 
     def write_config(self):
-        config, file = (
-            json.loads(super().write_config().read_text()),
-            self.home / "witness.yaml",
-        )
-        kept = {
-            key: value
-            for key, value in config.items()
-            if key not in ("database", "supervisor", "backup")
-        }
+        config, file = (json.loads(super().write_config().read_text()), self.home / "witness.yaml")
+        kept = {key: value for key, value in config.items() if key not in ("database", "supervisor", "backup")}
         file.write_text(json.dumps(kept | {"witness": True}))
         return file
 
@@ -53,15 +47,7 @@ def shop():
         shop.members.append(Witness(shop, 3))
         volumes = [member.data.parent for member in shop.members[:2]]
         for volume in volumes:
-            run(
-                "mount",
-                "-t",
-                "tmpfs",
-                "-o",
-                f"size=8g,uid={USER},gid={USER},mode=755",
-                "none",
-                volume,
-            )
+            run("mount", "-t", "tmpfs", "-o", f"size=8g,uid={USER},gid={USER},mode=755", "none", volume)
             run("mount", "--bind", volume, f"{install.root}{volume}")
         for member in shop.members:
             member.start()
@@ -71,13 +57,7 @@ def shop():
 
 
 def doctor(shop, *args, token=("--token-file", SECRET)):
-    command = [
-        PROGRAMS / "regentctl",
-        "doctor",
-        f"--address=127.0.0.1:{shop.first.ports['api']}",
-        *token,
-        *args,
-    ]
+    command = [PROGRAMS / "regentctl", "doctor", f"--address=127.0.0.1:{shop.first.ports['api']}", *token, *args]
     return subprocess.run(command, capture_output=True, text=True, timeout=120)
 
 
@@ -86,17 +66,10 @@ def expect(shop, code, *expected, checks=None, **options):
 
     def problems():
         done = doctor(shop, "--output=json", **options)
-        found = [
-            one
-            for one in json.loads(done.stdout)["findings"]
-            if one["status"] not in ("ok", "skipped")
-        ]
+        found = [one for one in json.loads(done.stdout)["findings"] if one["status"] not in ("ok", "skipped")]
         assert all(one["remedy"] for one in found)
         found = [one for one in found if not checks or one["check"] in checks]
-        return done.returncode, {
-            f"{one['status']} {one['check']} {one['member'] or ''}".strip()
-            for one in found
-        }
+        return done.returncode, {f"{one['status']} {one['check']} {one['member'] or ''}".strip() for one in found}
 
     try:
         wait_for_answer((code, set(expected)), problems)
@@ -106,30 +79,14 @@ def expect(shop, code, *expected, checks=None, **options):
 
 def test_a_healthy_cluster_passes_only_if_every_check_ran(shop):
     expect(shop, 0)
-    expect(
-        shop, 5, "unknown ports m1", "unknown ports m2", "unknown ports m3", token=()
-    )
+    expect(shop, 5, "unknown ports m1", "unknown ports m2", "unknown ports m3", token=())
 
 
 def test_probes_never_reach_the_server(shop):
     def connections():
-        metrics = run(
-            "curl",
-            "-sSf",
-            "--noproxy",
-            "*",
-            f"http://127.0.0.1:{shop.first.ports['api']}/metrics",
-        ).splitlines()
-        routed = [
-            line
-            for line in metrics
-            if line.startswith("regent_router_connections_total")
-        ]
-        aborted = (
-            "0"
-            if POSTGRES
-            else shop.first.admin().sql("SHOW GLOBAL STATUS LIKE 'Aborted_connects'")
-        )
+        metrics = run("curl", "-sSf", "--noproxy", "*", f"http://127.0.0.1:{shop.first.ports['api']}/metrics").splitlines()
+        routed = [line for line in metrics if line.startswith("regent_router_connections_total")]
+        aborted = "0" if POSTGRES else shop.first.admin().sql("SHOW GLOBAL STATUS LIKE 'Aborted_connects'")
         return sum(int(line.split()[-1]) for line in [*routed, aborted])
 
     shop.db.sql("SELECT 1")
@@ -142,10 +99,7 @@ def test_probes_never_reach_the_server(shop):
 
 def test_closed_port(shop):
     port = shop.members[1].ports["read_write"]
-    run(
-        "nft",
-        f"table inet closed {{ chain input {{ type filter hook input priority 0; tcp dport {port} drop; }}; }}",
-    )
+    run("nft", f"table inet closed {{ chain input {{ type filter hook input priority 0; tcp dport {port} drop; }}; }}")
     expect(shop, 6, "warning ports m2")
     run("nft", "delete table inet closed")
 
@@ -153,12 +107,7 @@ def test_closed_port(shop):
 def test_nearly_full_disk(shop):
     volume = shop.members[1].data.parent
     run("fallocate", "--length=1G", volume / "ballast")
-    run(
-        "mount",
-        "-o",
-        f"remount,size={shutil.disk_usage(volume).used * 100 // 93}",
-        volume,
-    )
+    run("mount", "-o", f"remount,size={shutil.disk_usage(volume).used * 100 // 93}", volume)
     expect(shop, 1, "failed disks m2", checks=["disks"])
     (volume / "ballast").unlink()
     run("mount", "-o", "remount,size=8g", volume)
@@ -178,24 +127,11 @@ def test_broken_repository(shop):
 def test_stopped_member_and_skewed_clock(shop, monkeypatch):
     witness = shop.members[2]
     witness.stop()
-    unknown = [
-        f"unknown {check} m3"
-        for check in ("ports", "clocks", "versions", "certificates", "backups")
-    ]
-    expect(
-        shop,
-        1,
-        "failed quorum",
-        "failed failover",
-        "failed members m3",
-        "warning ports m3",
-        *unknown,
-    )
+    unknown = [f"unknown {check} m3" for check in ("ports", "clocks", "versions", "certificates", "backups")]
+    expect(shop, 1, "failed quorum", "failed failover", "failed members m3", "warning ports m3", *unknown)
     # The faketime program would not pass on the signal that stops the member.
     with monkeypatch.context() as patch:
-        patch.setenv(
-            "LD_PRELOAD", run("faketime", "-m", "now", "printenv", "LD_PRELOAD").strip()
-        )
+        patch.setenv("LD_PRELOAD", run("faketime", "-m", "now", "printenv", "LD_PRELOAD").strip())
         patch.setenv("FAKETIME", "+90")
         patch.setenv("FAKETIME_DONT_FAKE_MONOTONIC", "1")
         witness.start()
@@ -209,21 +145,8 @@ def test_expiring_certificate(shop):
     ca = shop.home / "tls/ca.pem"
     original = ca.read_text()
     for days, code, status in (("20", 6, "warning"), ("3", 1, "failed")):
-        ca.write_text(
-            run(
-                "openssl",
-                "x509",
-                "-key",
-                ca.with_suffix(".key"),
-                "-days",
-                days,
-                stdin=original,
-                quiet=True,
-            )
-        )
-        expect(
-            shop, code, *(f"{status} certificates m{number}" for number in (1, 2, 3))
-        )
+        ca.write_text(run("openssl", "x509", "-key", ca.with_suffix(".key"), "-days", days, stdin=original, quiet=True))
+        expect(shop, code, *(f"{status} certificates m{number}" for number in (1, 2, 3)))
     ca.write_text(original)
 
 
@@ -231,27 +154,11 @@ def test_the_machines_file_is_the_default_and_its_credentials_need_sudo(shop):
     etc, address = directory(), f"127.0.0.1:{shop.first.ports['api']}"
     shutil.copy(PROGRAMS / "regentctl", etc)
     os.chmod(shutil.copy(SECRET, directory(etc, "regent") / "token"), 0o600)
-    (etc / "regent/ctl.yaml").write_text(
-        json.dumps({"addresses": [address], "token_file": "/etc/regent/token"})
-    )
+    (etc / "regent/ctl.yaml").write_text(json.dumps({"addresses": [address], "token_file": "/etc/regent/token"}))
 
     def ctl(user, *args):
-        with_etc = [
-            "unshare",
-            "--mount",
-            "sh",
-            "-c",
-            'mount --bind "$0" /etc && exec "$@"',
-            etc,
-        ]
-        return run(
-            *with_etc,
-            "setpriv",
-            f"--reuid={user}",
-            "/etc/regentctl",
-            *args,
-            env={"HOME": str(etc)},
-        )
+        with_etc = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc && exec "$@"', etc]
+        return run(*with_etc, "setpriv", f"--reuid={user}", "/etc/regentctl", *args, env={"HOME": str(etc)})
 
     assert "Bootstrap" in ctl(0, "audit")
     assert "run it with sudo" in error_of(lambda: ctl(USER, "list"))
@@ -262,15 +169,13 @@ def test_the_machines_file_is_the_default_and_its_credentials_need_sudo(shop):
 
 
 class Refusing(http.server.BaseHTTPRequestHandler):
-    """An object store and webhook that repeats the request in its refusal, as S3 does with a wrong signature."""
+    """An object store and webhook that repeats the request in its refusal, as S3 does in some errors."""
 
     def refuse(self):
         self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        self.send_response(403)
+        self.send_response(400)
         self.end_headers()
-        self.wfile.write(
-            f"<Error><Code>SignatureDoesNotMatch</Code>{self.path} {self.headers}</Error>".encode()
-        )
+        self.wfile.write(f"<Error><Code>Unexpected</Code>{self.path} {self.headers}</Error>".encode())
 
     do_GET = do_PUT = do_POST = do_HEAD = refuse
 
@@ -288,18 +193,11 @@ def plant_credentials(shop, url):
         shutil.chown(shop.home / name, USER)
     shop.stop()
     shop.config["backup"] |= {"store": "s3://backups", "options_file": shop.home / "s3"}
-    hook = {
-        "name": "pager",
-        "format": "webhook",
-        "url_file": shop.home / "url",
-        "secret_file": shop.home / "key",
-    }
+    hook = {"name": "pager", "format": "webhook", "url_file": shop.home / "url", "secret_file": shop.home / "key"}
     shop.config["notifications"] = [hook]
     for member in shop.members:
         member.start()
-    wait_for(
-        "the store's refusal", lambda: "SignatureDoesNotMatch" in doctor(shop).stdout
-    )
+    wait_for("the store's refusal", lambda: "s3://backups" in doctor(shop).stdout)
     expect(shop, 1, checks=["primary", "failover"])
     assert error_of(lambda: shop.ctl("notifications", "test"))
     assert error_of(lambda: shop.ctl("config", "set", "durability=PLANTED6"))
@@ -314,10 +212,9 @@ def plant_literals(shop):
     # The replica's applier fails on the duplicate, and its agent quotes the error.
     replica = shop.members[2 - shop.primary().number].admin()
     wait_for("the table", lambda: replica.sql("SELECT count(*) FROM cards"))
-    replica.sql(
-        f"SET GLOBAL read_only = 0; SET sql_log_bin = 0; {insert}; SET GLOBAL read_only = 1"
-    )
+    replica.sql(f"SET GLOBAL read_only = 0; SET sql_log_bin = 0; {insert}; SET GLOBAL read_only = 1")
     shop.db.sql(insert)
+    wait_for("the replica's error", lambda: re.search("Duplicate entry|1062", doctor(shop).stdout), pause=0.1)
 
 
 def test_the_bundle_has_no_secrets(shop):
@@ -325,12 +222,6 @@ def test_the_bundle_has_no_secrets(shop):
         threading.Thread(target=server.serve_forever, daemon=True).start()
         plant_credentials(shop, f"http://127.0.0.1:{server.server_port}")
         plant_literals(shop)
-        wait_for(
-            "a literal in a log",
-            lambda: any(
-                "PLANTED7" in (one.home / "log").read_text() for one in shop.members
-            ),
-        )
         bundle = directory() / "support.tar.gz"
         assert doctor(shop, "--bundle", bundle).returncode == 1
         server.shutdown()
@@ -339,46 +230,25 @@ def test_the_bundle_has_no_secrets(shop):
     top = bundle.parent / "regent-support"
     files = {str(file.relative_to(top)): file.read_text() for file in top.rglob("*.*")}
     assert "INFO" in files["m1/agent.log"] and "regent_db_up" in files["m2/metrics.txt"]
-    assert (
-        "PATCH /config" in files["m1/journal.json"]
-        and "pager" in files["m3/notifications.json"]
-    )
+    assert "PATCH /config" in files["m1/journal.json"] and "pager" in files["m3/notifications.json"]
     keys = [key.read_text().splitlines()[2] for key in shop.home.glob("tls/*.key")]
     for secret in ("PLANTED", PASSWORD, *keys):
-        assert not [
-            (name, line)
-            for name, text in files.items()
-            for line in text.splitlines()
-            if secret in line
-        ]
+        assert not [(name, line) for name, text in files.items() for line in text.splitlines() if secret in line]
 
     written = bundle.read_bytes()
     assert bundle.stat().st_mode & 0o777 == 0o600
     for path in (bundle, top / "missing/support.tar.gz"):
         refused = doctor(shop, "--bundle", path)
-        assert (refused.returncode, refused.stdout) == (
-            2,
-            "",
-        ) and "pass another file" in refused.stderr
+        assert (refused.returncode, refused.stdout) == (2, "") and "pass another file" in refused.stderr
     assert bundle.read_bytes() == written
 
 
 def test_lost_quorum_and_no_agent(shop):
     for member in shop.members[1:]:
         member.stop()
-    expect(
-        shop,
-        1,
-        "failed primary",
-        "failed quorum",
-        "failed failover",
-        checks=["primary", "quorum", "failover"],
-    )
+    expect(shop, 1, "failed primary", "failed quorum", "failed failover", checks=["primary", "quorum", "failover"])
     shop.stop()
     bundle = directory() / "support.tar.gz"
     assert doctor(shop, "--bundle", bundle).returncode == 3
     report = json.loads(run("tar", "-xzOf", bundle, "regent-support/report.json"))
-    assert {finding["status"] for finding in report["findings"]} == {
-        "failed",
-        "unknown",
-    }
+    assert {finding["status"] for finding in report["findings"]} == {"failed", "unknown"}

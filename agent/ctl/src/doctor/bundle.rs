@@ -22,15 +22,18 @@ use crate::failure::Failure;
 use crate::journal::now_ms;
 
 const JOURNAL_MS: u64 = 7 * 86_400_000;
-const FILES: [(&str, &str); 9] = [
+/// Read without a token, so that a Kubernetes user who may not read the cluster's Secret still gets them.
+const PUBLIC: [(&str, &str); 5] = [
     ("status.json", "/patroni"),
     ("cluster.json", "/cluster"),
     ("settings.json", "/config"),
     ("backups.json", "/backups"),
+    ("metrics.txt", "/metrics"),
+];
+const PRIVATE: [(&str, &str); 4] = [
     ("resources.json", "/resources"),
     ("notifications.json", "/notifications"),
     ("journal.json", "/journal"),
-    ("metrics.txt", "/metrics"),
     ("agent.log", "/logs"),
 ];
 
@@ -43,9 +46,8 @@ pub(super) fn check_path(path: &Path) -> Result<(), Failure> {
 }
 
 pub(super) async fn write(path: &Path, client: &Client, facts: &Facts, report: &Report) -> Result<(), Failure> {
-    let client = client.authenticated();
     let (mut files, mut missing) = (vec![("report.json".to_owned(), pretty(json!(report)))], serde_json::Map::new());
-    for (name, content) in join_all(facts.members().map(|member| collect(&client, facts, member))).await.into_iter().flatten() {
+    for (name, content) in join_all(facts.members().map(|member| collect(client, facts, member))).await.into_iter().flatten() {
         match content {
             Ok(content) => files.push((name, content)),
             Err(why) => drop(missing.insert(name, why.to_string().into())),
@@ -63,7 +65,9 @@ pub(super) async fn write(path: &Path, client: &Client, facts: &Facts, report: &
 }
 
 async fn collect(client: &Client, facts: &Facts, member: &MemberView) -> Vec<(String, Fact<String>)> {
-    let files = FILES.map(async |(name, path)| {
+    let authenticated = &client.authenticated();
+    let requests = PUBLIC.map(|file| (client, file)).into_iter().chain(PRIVATE.map(|file| (authenticated, file)));
+    let files = requests.map(async |(client, (name, path))| {
         let content = async { read(client, &facts.agent(member)?.address, path).await };
         // Unlike a name, an ID is unique and safe in a path.
         (format!("{}/{name}", member.id), content.await)

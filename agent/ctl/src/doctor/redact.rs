@@ -13,7 +13,7 @@ const REMOVED: &str = "[redacted]";
 /// The first group, if there is one, is kept.
 static SENSITIVE: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r#"(?xs)
-        ( \w\w's\s )                                                # an apostrophe, not a quotation
+        ( \w\w's(?:\s|$) )                                          # an apostrophe, not a quotation
       | (?: https?://[^\s"]+ | \w+://\S*[@?]\S* )                   # webhooks, and URLs with credentials
       | (?: ' | [\s(\[{,:\\]" | ^" | \$\w*\$ | » | «                # quoted values
           | \b(?: SELECT|INSERT|UPDATE|DELETE|REPLACE|CREATE|ALTER|GRANT|CALL|COPY )\s
