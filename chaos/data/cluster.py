@@ -138,7 +138,7 @@ class Cluster:
         def is_idle() -> bool:
             return not any(any(member.data.parent.glob("data.base*")) for member in self.members)
 
-        wait_for("a base backup", lambda: len(list(self.store.glob("*/*/base/*/verified.json"))) >= count and is_idle())
+        wait_for("a base backup", lambda: len(list(self.store.glob("*/*/base*/*/verified.json"))) >= count and is_idle())
 
     def back_up(self) -> None:
         self.wait_for_base()

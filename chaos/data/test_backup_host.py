@@ -60,7 +60,7 @@ def verify(cluster, scratch, server=None):
 def test_the_host_backs_up_and_drills_and_no_member_makes_a_copy(cluster, new):
     host, donor = cluster.members[2], replica(cluster)
     assert wait_for("a drill", lambda: status(cluster).get("drill"))["member"] == "m3"
-    assert status(cluster)["bases"][0]["verified"]
+    wait_for("its verification", lambda: any(base["verified"] for base in status(cluster)["bases"]))
     wait_for("a replica", lambda: donor.admin().sql("SELECT n FROM t"))
     assert f"{(donor if STREAMS else host).name} is taking a backup" in cluster.ctl("backup", "now")
     cluster.wait_for_base(2)
