@@ -8,8 +8,10 @@ systemd-sysusers regent.conf
 systemctl daemon-reload || true
 
 if systemctl is-active --quiet regent-agent.service; then
-  echo 'Regent keeps running its previous version. To finish an upgrade, run this on one member at a time, replicas first:'
-  echo '  systemctl kill -s KILL regent-agent && systemctl try-restart regent-archive'
+  echo 'Regent keeps running its previous version. To finish an upgrade:'
+  echo '  1. regentctl pause'
+  echo '  2. On each member in turn, the primary last: systemctl kill -s KILL regent-agent && systemctl try-restart regent-archive'
+  echo '  3. regentctl resume'
 elif [ ! -e /etc/regent/regent.yaml ]; then
   echo "To create a cluster, run 'regent init'. To join one, run the 'regent join' line that it printed."
 fi

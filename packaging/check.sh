@@ -20,7 +20,7 @@ set -x
 
 sha256sum --check --strict SHA256SUMS
 "${lintian[@]}" ./*.deb
-rpmlint --strict --rpmlintrc "$here/rpm/rpmlintrc" ./*.rpm
+rpmlint --strict --ignore-unused-rpmlintrc --rpmlintrc "$here/rpm/rpmlintrc" ./*.rpm
 skopeo copy --quiet "oci-archive:$(echo ./*-image-*.tar)" "dir:$work/image"
 "$HELM" lint --quiet ./*.tgz
 
@@ -29,6 +29,7 @@ cd "$work/share"
 man -M "$PWD/man" regent adopt | grep -F -- --stop-unit
 man -M "$PWD/man" regentctl switchover | grep -F -- --to
 for name in regent regentctl; do
+  man -M "$PWD/man" --where $name
   bash -ec ". bash-completion/completions/$name; complete -p $name"
   zsh -n "zsh/site-functions/_$name"
   fish --no-config -c "function $name; end; source fish/vendor_completions.d/$name.fish; complete -C '$name rest'" | grep ^restore

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import time
@@ -44,6 +45,10 @@ def get(path):
     return json.loads(execute("db1", f"curl -fsS -m 30 http://db1:8008/{path}").stdout)
 
 
+def verified_backups():
+    return sum(base["verified"] for base in get("backups")["bases"])
+
+
 def epoch_and_servers():
     return get("cluster")["epoch"], at_once(f"pgrep --oldest --exact {SERVER}")
 
@@ -72,6 +77,13 @@ def start_backups():
     if ENGINE != "postgres":
         values["User=postgres"] = "User=mysql"
     Page("backup/backups").paste("Configure the repository", "Start the archiver", "Check", values=values)
+    wait_for("a base backup", verified_backups)
+
+
+def check_doctor():
+    # Exit code 6 is for warnings. The machines share this host's disk, which may really be filling up.
+    report = run("db2", "regentctl doctor || [ $? = 6 ]", "ok failover …")
+    assert set(re.findall(r"WARNING +(\w+)", report)) <= {"disks"}
 
 
 def deliver_newer_package(directory):
@@ -94,9 +106,9 @@ def upgrade(writer):
     assert set(at_once(agent_binary)) == {"/usr/bin/regent (deleted)"}
 
     # The old archiver must still be able to start its children.
-    bases = len(get("backups")["bases"])
+    bases = verified_backups()
     run("db1", "regentctl backup now")
-    wait_for("a base backup", lambda: len(get("backups")["bases"]) > bases)
+    wait_for("a base backup", lambda: verified_backups() > bases)
 
     Page("start/packages").paste("Start the new version")
     wait_for_members()
@@ -128,7 +140,7 @@ def test_packages(tmp_path):
         survived = time.monotonic() - began
         bring_back_db1()
         start_backups()
-        run("db2", "regentctl doctor")
+        check_doctor()
         deliver_newer_package(tmp_path)
         upgrade(writer)
     purge_and_reinstall()
