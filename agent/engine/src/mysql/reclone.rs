@@ -168,10 +168,8 @@ impl Mysql {
             ended = &mut job => return Err(CopyError::NoCopier(copier_ended(ended))),
             worked = self.drive_copier(host, donor, start) => worked,
         };
-        // A scratch server is deleted next, and the clone is on the disk, so its shutdown is not worth the wait.
-        let is_disposable = worked.is_ok() && data != self.config.data_dir;
         // `SHUTDOWN` was sent; if it did not help, the job is ended.
-        if is_disposable || tokio::time::timeout(SMALL, &mut job).await.is_err() {
+        if tokio::time::timeout(SMALL, &mut job).await.is_err() {
             host.ask(Ask::CancelJob, SMALL).await.map_err(CopyError::Copy)?;
             let _ = tokio::time::timeout(SMALL, &mut job).await;
         }
