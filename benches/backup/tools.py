@@ -81,7 +81,8 @@ def mariadb_backup(cluster: Cluster) -> Tool:
     commands = {
         "full": f"{backup} --extra-lsndir={quote(state)} | {ZSTD} -o {quote(repository)}/full",
         "incremental": f"{backup} --incremental-basedir={quote(state)} | {ZSTD} -o {quote(repository)}/changes",
-        "restore": f"{unpack('full', full)}; {unpack('changes', changes)}; {prepare}; {prepare} --incremental-dir={quote(changes)}",
+        "restore": f"{unpack('full', full)}; {unpack('changes', changes)}; "
+        f"{prepare}; {prepare} --incremental-dir={quote(changes)}",
     }
     return Tool("mariadb-backup", repository, target, commands)
 
