@@ -20,21 +20,17 @@ from test_isolation import create_outside
 
 pytestmark = pytest.mark.engines("postgres", "mariadb")
 NUMBERS = "generate_series(1, 2000) seq" if POSTGRES else "seq_1_to_2000"
+OTHER_ENGINES = {} if POSTGRES else {"aria": "Aria", "refilled": "Aria", "myisam": "MyISAM"}
 
 
 @contextmanager
 def streaming(members):
     """The scratch volume has no room for a copy."""
-    scratch = directory()
+    cluster, scratch = Cluster(members=members), directory()
     run("mount", "-t", "tmpfs", "-o", "size=1m", "none", scratch)
     try:
-        with Cluster(members=members) as cluster:
-            cluster.config["backup"] |= {
-                "method": "stream",
-                "full_every_days": 7,
-                "scratch": scratch,
-                "drill_at": "off",
-            }
+        with cluster:
+            cluster.config["backup"] |= {"method": "stream", "full_every_days": 7, "scratch": scratch, "drill_at": "off"}
             cluster.start()
             wait_for("the first backup", lambda: manifests(cluster))
             ballast = f"SELECT repeat('x', 1500) AS v FROM {NUMBERS}, (SELECT seq FROM {NUMBERS} LIMIT 10) ten"
@@ -49,19 +45,14 @@ def cluster():
     with streaming(2) as cluster:
         generate.database(cluster.db, "gen")
         accounts = f"CREATE TABLE account (id int PRIMARY KEY, n int); INSERT INTO account SELECT seq, 0 FROM {NUMBERS}"
-        cluster.db.sql(
-            f"{accounts}; CREATE INDEX n ON account (n);"
-            + "CREATE EXTENSION amcheck" * POSTGRES,
-            "d",
-        )
+        cluster.db.sql(f"{accounts}; CREATE INDEX n ON account (n);" + "CREATE EXTENSION amcheck" * POSTGRES, "d")
+        for table, engine in OTHER_ENGINES.items():
+            cluster.db.sql(f"CREATE TABLE {table} (n int, KEY (n)) ENGINE = {engine}", "d")
         yield cluster
 
 
 def manifests(cluster):
-    return [
-        json.loads(file.read_text())
-        for file in sorted(cluster.store.glob("*/*/base2/*/manifest.json"))
-    ]
+    return [json.loads(file.read_text()) for file in sorted(cluster.store.glob("*/*/base2/*/manifest.json"))]
 
 
 def replica(cluster):
@@ -70,10 +61,7 @@ def replica(cluster):
 
 def command(member, *args, **backup):
     """With its own `backup` settings, which the running member does not get."""
-    config, file = (
-        json.loads(member.write_config().read_text()),
-        directory() / "regent.yaml",
-    )
+    config, file = (json.loads(member.write_config().read_text()), directory() / "regent.yaml")
     file.write_text(json.dumps(config | {"backup": config["backup"] | backup}))
     return [member.cluster.programs / "regent", *args, "--config", file]
 
@@ -87,12 +75,8 @@ def slow_backup(member):
 
     before = folders()
     with ThreadPoolExecutor() as pool:
-        backup = pool.submit(
-            run, *command(member, "backup", max_rate_mb=4, full_every_days=None)
-        )
-        wait_for(
-            "the first part", lambda: backup.done() or folders() - before, pause=0.05
-        )
+        backup = pool.submit(run, *command(member, "backup", max_rate_mb=4, full_every_days=None))
+        wait_for("the first part", lambda: backup.done() or folders() - before, pause=0.05)
         assert not backup.done(), backup.result()
         yield backup
 
@@ -103,17 +87,11 @@ def transfers(client, _):
 
 
 def schema_changes(_, turn):
-    def create(name, option=""):
-        return f"""DROP TABLE IF EXISTS {name}; CREATE TABLE {name} (id int PRIMARY KEY) {option};
-            INSERT INTO {name} SELECT seq FROM {NUMBERS}; ALTER TABLE {name} ADD v int DEFAULT {turn};"""
-
-    rotate = "DROP TABLE IF EXISTS t_2; ALTER TABLE IF EXISTS t_1 RENAME TO t_2; ALTER TABLE t RENAME TO t_1;"
-    others = (
-        "VACUUM FULL t_1"
-        if POSTGRES
-        else create("aria", "ENGINE = Aria") + create("myisam", "ENGINE = MyISAM")
-    )
-    return create("t") + rotate + others
+    rotate = f"""CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t SELECT seq FROM {NUMBERS};
+        ALTER TABLE t ADD v int DEFAULT {turn}; DROP TABLE IF EXISTS t_2;
+        ALTER TABLE IF EXISTS t_1 RENAME TO t_2; ALTER TABLE t RENAME TO t_1;"""
+    others = "".join(f"INSERT INTO {table} SELECT v FROM t_1 LIMIT 100;" for table in OTHER_ENGINES)
+    return rotate + ("VACUUM FULL t_1" if POSTGRES else f"TRUNCATE refilled; {others}")
 
 
 @contextmanager
@@ -124,9 +102,7 @@ def busy(db):
 
     done = threading.Event()
     with ThreadPoolExecutor(4) as pool:
-        clients = pool.map(
-            repeat, itertools.count(), [transfers] * 3 + [schema_changes]
-        )
+        clients = pool.map(repeat, itertools.count(), [transfers] * 3 + [schema_changes])
         try:
             yield
         finally:
@@ -139,10 +115,7 @@ def restored_without_log(cluster):
     """As a weekly backup is after its archived log has expired."""
     with Cluster(backups=False) as new:
         shutil.copytree(
-            cluster.store,
-            new.store,
-            ignore=shutil.ignore_patterns("log", "index", "epochs", "*#*"),
-            dirs_exist_ok=True,
+            cluster.store, new.store, ignore=shutil.ignore_patterns("log", "index", "epochs", "*#*"), dirs_exist_ok=True
         )
         assert "files: 0" in new.restore_from(new, "--latest")
         yield new.start().db
@@ -153,9 +126,7 @@ def assert_consistent(db):
     if POSTGRES:
         db.tool("pg_amcheck", "--heapallindexed", "d")
     else:
-        checked = db.lines(
-            f"CHECK TABLE {', '.join(db.lines('SHOW TABLES', 'd'))} EXTENDED", "d"
-        )
+        checked = db.lines(f"CHECK TABLE {', '.join(db.lines('SHOW TABLES', 'd'))} EXTENDED", "d")
         assert all(line.endswith("status\tOK") for line in checked), checked
 
 
@@ -182,9 +153,7 @@ def test_full_and_incremental_backups_under_writes_and_ddl(cluster, source):
 def test_a_copy_would_not_fit_and_a_drill_elsewhere_passes(cluster):
     with pytest.raises(Failed, match="NotEnoughSpace"):
         run(*command(cluster.first, "backup", method="copy"))
-    assert "The drill passed" in run(
-        *command(cluster.first, "restore", "--drill", scratch=None)
-    )
+    assert "The drill passed" in run(*command(cluster.first, "restore", "--drill", scratch=None))
 
 
 def test_a_killed_server_fails_the_backup_and_leaves_nothing(cluster):
@@ -193,19 +162,10 @@ def test_a_killed_server_fails_the_backup_and_leaves_nothing(cluster):
 
     member, before = replica(cluster), objects()
     with slow_backup(member) as backup:
-        os.kill(
-            int(
-                run(
-                    "pgrep",
-                    "--oldest",
-                    "--full",
-                    f"^{cluster.install.server} .*{member.data}",
-                )
-            ),
-            signal.SIGKILL,
-        )
+        os.kill(int(run("pgrep", "--oldest", "--full", f"^{cluster.install.server} .*{member.data}")), signal.SIGKILL)
     print(backup.exception())
     assert isinstance(backup.exception(), Failed) and objects() == before
+    wait_for("the restart", lambda: member.admin().sql("SELECT 1"))
     cluster.wait_healthy()
     member.regent("backup")
 
@@ -225,17 +185,8 @@ def test_a_promotion_fails_the_backup(cluster):
 def test_a_backup_outlasts_a_transaction_with_many_savepoints(cluster):
     db = cluster.db
     db.sql("CREATE TABLE saved (n int)")
-    with (
-        ThreadPoolExecutor() as pool,
-        subprocess.Popen(
-            db.session(), stdin=subprocess.PIPE, stdout=subprocess.PIPE
-        ) as session,
-    ):
-        session.stdin.write(
-            b"BEGIN;"
-            + b"SAVEPOINT s; INSERT INTO saved VALUES (1);" * 70
-            + b"SELECT 1;\n"
-        )
+    with ThreadPoolExecutor() as pool, subprocess.Popen(db.session(), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as session:
+        session.stdin.write(b"BEGIN;" + b"SAVEPOINT s; INSERT INTO saved VALUES (1);" * 70 + b"SELECT 1;\n")
         session.stdin.flush()
         session.stdout.readline()
         backup = pool.submit(cluster.primary().regent, "backup")
@@ -254,21 +205,12 @@ def test_transactions_that_a_replica_has_only_prepared_are_rolled_back(cluster):
     db, member = cluster.db, replica(cluster)
     db.sql("CREATE TABLE queue (id int PRIMARY KEY); INSERT INTO queue VALUES (1), (2)")
     wait_for_answer("2", lambda: member.admin().sql("SELECT COUNT(*) FROM queue"))
-    with subprocess.Popen(
-        member.admin().session(), stdin=subprocess.PIPE, stdout=subprocess.PIPE
-    ) as session:
-        session.stdin.write(
-            b"BEGIN; SELECT id FROM queue WHERE id = 1 LOCK IN SHARE MODE;\n"
-        )
+    with subprocess.Popen(member.admin().session(), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as session:
+        session.stdin.write(b"BEGIN; SELECT id FROM queue WHERE id = 1 LOCK IN SHARE MODE;\n")
         session.stdin.flush()
         session.stdout.readline()
         db.sql("DELETE FROM queue WHERE id = 1; DELETE FROM queue WHERE id = 2")
-        wait_for(
-            "the appliers",
-            lambda: (
-                "prior transaction to commit" in member.admin().sql("SHOW PROCESSLIST")
-            ),
-        )
+        wait_for("the appliers", lambda: "prior transaction to commit" in member.admin().sql("SHOW PROCESSLIST"))
         member.regent("backup")
     with restored_without_log(cluster) as alone:
         assert alone.lines("SELECT id FROM queue FOR UPDATE") == ["1", "2"]
@@ -281,16 +223,10 @@ def test_databases_that_are_dropped_and_created_during_a_backup(cluster):
     db = cluster.db
     for name in ("gone", "again"):
         db.sql(f"CREATE DATABASE {name}")
-        db.sql(
-            "CREATE TABLE a AS SELECT 1 AS n; CREATE TABLE b (n int)"
-            + ("" if POSTGRES else " ENGINE = Aria"),
-            name,
-        )
+        db.sql("CREATE TABLE a AS SELECT 1 AS n; CREATE TABLE b (n int)", name)
     with slow_backup(cluster.primary()) as backup:
         moved = "" if POSTGRES else "RENAME TABLE gone.a TO d.moved;"
-        db.sql(
-            f"{moved} DROP DATABASE gone; DROP DATABASE again; CREATE DATABASE again"
-        )
+        db.sql(f"{moved} DROP DATABASE gone; DROP DATABASE again; CREATE DATABASE again")
         db.sql("CREATE TABLE a AS SELECT 2 AS n", "again")
     backup.result()
     with restored_without_log(cluster) as alone:
@@ -299,21 +235,25 @@ def test_databases_that_are_dropped_and_created_during_a_backup(cluster):
 
 
 @pytest.mark.engines("mariadb")
-def test_a_renamed_aria_table_and_a_long_lock_fail_the_backup(cluster):
+def test_a_copy_fails_if_mbstream_would_lose_a_recreated_database(cluster):
+    member = cluster.primary()
+    with ThreadPoolExecutor() as pool:
+        backup = pool.submit(run, *command(member, "backup", method="copy", scratch=None, max_rate_mb=8))
+        wait_for("the copy", (member.data.parent / "data.base.new/ibdata1").exists, pause=0.05)
+        cluster.db.sql("CREATE DATABASE twice; DROP DATABASE twice; CREATE DATABASE twice; CREATE TABLE twice.t (n int)")
+    assert "twice was dropped and created again" in str(backup.exception())
+
+
+@pytest.mark.engines("mariadb")
+def test_ddl_on_an_aria_table_and_a_long_lock_fail_the_backup(cluster):
     db = cluster.db
+    for ddl in ("CREATE TABLE fresh (n int) ENGINE = Aria", "RENAME TABLE fresh TO renamed"):
+        with slow_backup(cluster.primary()) as backup:
+            db.sql(ddl)
+        assert "safe only with InnoDB" in str(backup.exception())
+    db.sql("CREATE TABLE large ENGINE = MyISAM AS SELECT v FROM ballast, seq_1_to_4; DROP TABLE ballast")
     with slow_backup(cluster.primary()) as backup:
-        db.sql(
-            "CREATE TABLE fresh (n int) ENGINE = Aria; RENAME TABLE fresh TO renamed"
-        )
-    assert "was renamed during the backup" in str(backup.exception())
-    db.sql(
-        "CREATE TABLE large ENGINE = MyISAM AS SELECT v FROM ballast, seq_1_to_4; DROP TABLE ballast"
-    )
-    with slow_backup(cluster.primary()) as backup:
-        wait_for(
-            "the backup",
-            lambda: db.sql("INSERT INTO large VALUES ('')") or backup.done(),
-        )
+        wait_for("the backup", lambda: db.sql("INSERT INTO large VALUES ('')") or backup.done())
     assert "blocked clients" in str(backup.exception())
 
 
@@ -337,11 +277,7 @@ def test_tablespaces_partial_and_in_place_restores_and_a_damaged_page():
         assert_same(now, contents(cluster.start().db, "d"))
 
         cluster.restart()
-        table = (
-            member.data / db.sql("SELECT pg_relation_filepath('earlier')", "d")
-            if POSTGRES
-            else place / "d/earlier.ibd"
-        )
+        table = member.data / db.sql("SELECT pg_relation_filepath('earlier')", "d") if POSTGRES else place / "d/earlier.ibd"
         with table.open("r+b") as file:
             file.seek(5000 if POSTGRES else 3 * 16384 + 5000)
             file.write(b"damage")

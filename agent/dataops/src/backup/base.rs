@@ -168,9 +168,10 @@ async fn copy(server: &TemporaryServer, config: &Config, me: MemberId, donor: &D
     let donor = Donor { stream: Some(pipe.clone()), ..donor.clone() };
     // Who gives knows best why it ended, and the other waits for more.
     let copied = tokio::try_join!(tool.give(config), forward, alone.copy(server.host(), &donor));
+    let ddl = tool.ddl_log();
     tool.close().await?;
     copied?;
-    Ok(())
+    ddl?.check_nothing_recreated()
 }
 
 /// One that everybody may use who sees it.

@@ -16,6 +16,7 @@ use regent_sys::file::with_suffix;
 
 use super::base::make_pipe;
 use super::copy_limits::{Limited, relay};
+use super::ddl_log::DdlLog;
 
 /// The heartbeat ends a backup that stalls.
 const COPY: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -25,6 +26,7 @@ const SOCKET: &str = "mariadb.sock";
 pub(super) struct CopyDonor {
     supervisor: TemporaryServer,
     job: Job,
+    data: PathBuf,
     /// The tool writes into this named pipe.
     pub(super) pipe: PathBuf,
 }
@@ -32,14 +34,15 @@ pub(super) struct CopyDonor {
 impl CopyDonor {
     pub(super) async fn prepare(config: &Config, me: MemberId) -> anyhow::Result<Self> {
         let mut settings = config.engine_config(me).map_err(anyhow::Error::msg)?.context("no database server")?;
-        let supervisor = TemporaryServer::open(config, me, &with_suffix(&settings.data_dir, ".from"), "d").await?;
+        let data = settings.data_dir.clone();
+        let supervisor = TemporaryServer::open(config, me, &with_suffix(&data, ".from"), "d").await?;
         // The tool looks for the server in its own run directory.
         symlink(settings.run_dir.join(SOCKET), supervisor.run_dir().join(SOCKET)).context("cannot expose the server's socket")?;
         supervisor.run_dir().clone_into(&mut settings.run_dir);
         let pipe = supervisor.run_dir().join("copy.fifo");
         make_pipe(&pipe)?;
         let job = engine_of(config.engine, settings)?.donation(&pipe).context("this engine cannot be the source of a copy")?;
-        Ok(Self { supervisor, job, pipe })
+        Ok(Self { supervisor, job, data, pipe })
     }
 
     /// Creates the pipe `to` for another supervisor's job. The output arrives there while the returned future runs.
@@ -70,6 +73,10 @@ impl CopyDonor {
             other => format!("{other:?}"),
         };
         Err(EngineError::new("send a copy", Fault::Tool, detail))
+    }
+
+    pub(super) fn ddl_log(&self) -> anyhow::Result<DdlLog> {
+        DdlLog::read(&self.data)
     }
 
     pub(super) async fn close(self) -> Result<(), EngineError> {

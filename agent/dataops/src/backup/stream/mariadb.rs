@@ -29,6 +29,7 @@ pub(super) async fn read(config: &Config, settings: regent_engine::Config, sink:
         unpacked = unpack(config, &tool, sink) => unpacked?,
         error = blocks_too_long(&engine) => return Err(error),
     };
+    tool.ddl_log()?.check_only_innodb()?;
     tool.close().await?;
     let (gtids, line) = engine.backup_position(&line, SHORT).await?;
     let ((), sink) = with_sink(sink, move |sink| Ok(sink.file(&file, xbstream::MODE, line.as_bytes())?)).await?;

@@ -6,7 +6,7 @@
 //!     R  length (4), new path                        D  delete
 //! ```
 //!
-//! After concurrent DDL, the tool deletes and resends files. It also rewrites the end of the Aria log.
+//! The tool resends an Aria or MyISAM table that was truncated meanwhile. It also rewrites the end of the Aria log.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, Read};
@@ -18,14 +18,13 @@ use regent_engine::mariadb::POSITION_FILES;
 
 use super::BUFFER;
 use super::fixups::{self, Fixup, relative};
+use crate::backup::ddl_log::unsafe_ddl;
 
 const MAGIC: &[u8; 8] = b"XBSTCK01";
 /// Bounds a path and the position file.
 const TEXT_MAX: u64 = 1 << 20;
 /// `LOAD_FILE` reads no private file. The data directory itself is private.
 pub(super) const MODE: u32 = 0o644;
-/// `--prepare` decides about these files. A table may have left its database before that was dropped.
-const INNODB: [&str; 5] = ["ibd", "isl", "new", "ren", "del"];
 
 #[derive(Default)]
 struct Entry {
@@ -61,12 +60,9 @@ pub(super) fn unpack(mut input: impl BufRead, sink: &mut Sink) -> anyhow::Result
             }
             b'S' => _ = bytes::<8>(input)?,
             b'E' => unpacker.close(&path)?,
-            // The tool renames files that it never sent, or whose contents are outdated.
-            b'R' => bail!(
-                "{} was renamed during the backup, which mariadb-backup handles safely only for InnoDB: repeat the backup",
-                path.display()
-            ),
-            b'D' => unpacker.remove(&path)?,
+            // A dropped database may exist again, with files that were already sent. `--prepare` removes its old tables.
+            b'D' if path.components().count() == 1 => {}
+            b'D' | b'R' => return Err(unsafe_ddl(path.display())),
             _ => bail!("mariadb-backup sent a chunk of the unknown type {kind}: set `backup.method: copy`"),
         }
     }
@@ -111,16 +107,6 @@ impl Unpacker<'_> {
     fn close(&mut self, path: &Path) -> anyhow::Result<()> {
         self.open(path)?.is_open = false;
         Ok(self.sink.close(path)?)
-    }
-
-    /// `pattern` names a file or a database, or ends in `*` for the partitions of a table.
-    fn remove(&mut self, pattern: &Path) -> anyhow::Result<()> {
-        let prefix = pattern.to_str().and_then(|text| text.strip_suffix('*'));
-        let is_meant = |path: &PathBuf, _: &mut Entry| {
-            let matches = path.starts_with(pattern) || prefix.is_some_and(|prefix| path.to_string_lossy().starts_with(prefix));
-            matches && !INNODB.iter().any(|end| path.extension() == Some(end.as_ref()))
-        };
-        self.files.extract_if(.., is_meant).try_for_each(|(path, _)| Ok(self.sink.remove(&path)?))
     }
 }
 
