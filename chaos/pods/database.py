@@ -13,6 +13,7 @@ from statefulset import SERVER_PORT, Login, StatefulSet
 from workload import Writer, repeating, writing
 
 API = "regent.dev/v1alpha1"
+WITNESS = "regent.dev/witness"
 SPEC = {
     "engine": ENGINE,
     "storage": "1Gi",
@@ -49,7 +50,7 @@ class Database(StatefulSet):
 
     def pod(self) -> str:
         """A running pod, and a ready one if there is any."""
-        running = [pod for pod in self.pods() if pod["status"]["phase"] == "Running"]
+        running = [pod for pod in self.pods() if pod["status"]["phase"] == "Running" and WITNESS not in pod["metadata"]["labels"]]
         if not running:
             raise Failed(f"no pod of {self.name} runs")
         return str(max(running, key=lambda pod: is_true(pod["status"], "Ready"))["metadata"]["name"])
@@ -68,6 +69,13 @@ class Database(StatefulSet):
 
     def wait_for_condition(self, name: str, seconds: int = 240) -> None:
         wait_for(f"the condition {name}", lambda: is_true(self.status(), name), seconds, pause=1)
+
+    def wait_until_ready(self) -> None:
+        def is_ready() -> bool:
+            found = self.namespace.get(self.resource)
+            return found["status"]["observedGeneration"] == found["metadata"]["generation"] and is_true(found["status"], "Ready")
+
+        wait_for("the Database to be ready", is_ready, 480, pause=2)
 
     @contextmanager
     def writing(self) -> Iterator[Writer]:

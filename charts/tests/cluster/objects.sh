@@ -208,7 +208,7 @@ for own in '"backup":{"claim":"data-shop-0"}' '"from":{"store":"file:///backups/
   refused "an editor may not set $own" "allowed to update" asks regent-edit "$own"
   allowed "an administrator may" asks admin "$own"
 done
-kubectl -n "$databases" create role claims --verb=update --resource=pvc --resource-name=old,new >/dev/null
+kubectl -n "$databases" create role claims --verb=update --resource=pvc --resource-name=old --resource-name=new >/dev/null
 kubectl -n "$databases" create rolebinding claims --role=claims --user=regent-edit >/dev/null
 allowed "an editor uses the claims that a Role names" eventually asks regent-edit '"backup":{"claim":"new"},"from":{"store":"file:///backups/a/b","claim":"old"}'
 allowed "every editor adds a witness and scratch space" asks regent-edit '"members":2,"witness":{},"backup":{"scratch":{"storage":"1Gi"}}'
