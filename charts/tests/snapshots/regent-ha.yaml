@@ -4410,7 +4410,7 @@ spec:
           labels: { severity: warning }
           annotations:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the newest base backup could not be verified"
-            description: It was read completely before the upload, but did not start as a writable primary. regentctl backup status names it.
+            description: It failed the write test, or it was streamed and no restore drill has passed yet. See regentctl backup status.
             runbook: docs/backup/backups.md#what-to-watch
         - alert: RegentRestoreDrillFailed
           expr: max by (namespace, cluster) (regent_backup_drill_failed) > 0
