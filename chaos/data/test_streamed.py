@@ -24,13 +24,14 @@ OTHER_ENGINES = {} if POSTGRES else {"aria": "Aria", "refilled": "Aria", "myisam
 
 
 @contextmanager
-def streaming(members):
+def streaming(members, **settings):
     """The scratch volume has no room for a copy."""
     cluster, scratch = Cluster(members=members), directory()
     run("mount", "-t", "tmpfs", "-o", "size=1m", "none", scratch)
     try:
         with cluster:
             cluster.config["backup"] |= {"method": "stream", "full_every_days": 7, "scratch": scratch, "drill_at": "off"}
+            cluster.database["server_settings"] = settings
             cluster.start()
             wait_for("the first backup", lambda: manifests(cluster))
             ballast = f"SELECT repeat('x', 1500) AS v FROM {NUMBERS}, (SELECT seq FROM {NUMBERS} LIMIT 10) ten"
@@ -67,7 +68,7 @@ def command(member, *args, **backup):
 
 
 @contextmanager
-def slow_backup(member):
+def slow_backup(member, rate=4):
     """Yields a full backup that has stored its first part."""
 
     def folders():
@@ -75,7 +76,7 @@ def slow_backup(member):
 
     before = folders()
     with ThreadPoolExecutor() as pool:
-        backup = pool.submit(run, *command(member, "backup", max_rate_mb=4, full_every_days=None))
+        backup = pool.submit(run, *command(member, "backup", max_rate_mb=rate, full_every_days=None))
         wait_for("the first part", lambda: backup.done() or folders() - before, pause=0.05)
         assert not backup.done(), backup.result()
         yield backup
@@ -257,8 +258,26 @@ def test_ddl_on_an_aria_table_and_a_long_lock_fail_the_backup(cluster):
     assert "blocked clients" in str(backup.exception())
 
 
+@pytest.mark.engines("postgres")
+def test_a_replica_may_follow_a_new_primary_during_its_backup():
+    with streaming(3) as cluster:
+        source, successor = (member for member in cluster.members if member != cluster.primary())
+        with slow_backup(source, rate=2) as backup:
+            cluster.db.sql("UPDATE ballast SET v = 'before'")
+            cluster.ctl("switchover", "--yes", f"--to={successor.name}")
+            successor.admin().sql("CREATE TABLE later AS TABLE ballast")
+            assert not backup.done()
+        backup.result()
+        with restored_without_log(cluster) as alone:
+            assert_same(contents(cluster.db, "app"), contents(alone, "app"))
+
+
 def test_tablespaces_partial_and_in_place_restores_and_a_damaged_page():
-    with streaming(1) as cluster:
+    keys = directory() / "keys"
+    keys.write_text(f"1;{'a7' * 32}\n")
+    settings = {"plugin_load_add": "file_key_management", "file_key_management_filename": keys, "innodb_encrypt_tables": "ON"}
+    settings |= {"innodb_encrypt_log": "ON", "innodb_log_group_home_dir": directory(), "innodb_undo_directory": directory()}
+    with streaming(1, **({} if POSTGRES else settings)) as cluster:
         db, member = cluster.db, cluster.first
         place = create_outside(cluster, "earlier")
         with slow_backup(member) as backup:
