@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import generate
 import pytest
 from cluster import Cluster
-from commands import Failed, wait_for
+from commands import Failed, run, wait_for
 from judge import assert_same, contents, rows
 from machine import POSTGRES
 
@@ -75,3 +75,19 @@ def test_restore_of_a_running_cluster_and_undo(scene, cluster):
     assert_everywhere(cluster, scene.names, scene.then)
     cluster.ctl("restore", "--undo", "--yes")
     cluster.wait_healthy()
+
+
+@pytest.mark.engines("mariadb")
+def test_a_database_that_is_recreated_during_a_clone_reaches_the_replica():
+    with Cluster(members=2, backups=False) as cluster:
+        db, replica = cluster.start().db, cluster.members[1]
+        db.sql("CREATE DATABASE twice; CREATE TABLE ballast AS SELECT repeat('x', 1500) AS v FROM seq_1_to_100000")
+        cluster.ctl("reinit", replica.name, "--yes", "--force")
+        wait_for("the clone", lambda: any(replica.data.with_suffix(".new").rglob("ib*")), pause=0.005)
+        receiver = run("pgrep", "mbstream").strip()
+        run("kill", "-STOP", receiver)
+        db.sql("DROP DATABASE twice; CREATE DATABASE twice; CREATE TABLE twice.t AS SELECT 7 AS n")
+        run("kill", "-CONT", receiver)
+        cluster.wait_healthy()
+        assert replica.admin().sql("SELECT n FROM twice.t") == "7"
+        assert "twice was dropped and created again" in (cluster.first.home / "log").read_text()

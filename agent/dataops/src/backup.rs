@@ -2,7 +2,6 @@
 
 pub(crate) mod base;
 mod copy_limits;
-mod ddl_log;
 mod donor;
 pub(crate) mod heartbeat;
 pub(crate) mod parameters;

@@ -8,6 +8,7 @@
 mod accounts;
 mod adopt;
 mod copy;
+mod ddl_log;
 mod dump;
 mod engine;
 mod external;
@@ -38,6 +39,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex as StdMutex};
 
 pub use copy::POSITION_FILES;
+pub use ddl_log::DdlLog;
 use receiver_activity::ReceiverActivity;
 use regent_core::EngineKind;
 use tokio::sync::Mutex;

@@ -171,7 +171,7 @@ async fn copy(server: &TemporaryServer, config: &Config, me: MemberId, donor: &D
     let ddl = tool.ddl_log();
     tool.close().await?;
     copied?;
-    ddl?.check_nothing_recreated()
+    Ok(ddl?.check_nothing_recreated()?)
 }
 
 /// One that everybody may use who sees it.

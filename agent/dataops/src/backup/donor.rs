@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use regent_core::MemberId;
 use regent_engine::error::last_lines;
+use regent_engine::mariadb::DdlLog;
 use regent_engine::{EngineError, Fault, Host as _};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
@@ -16,7 +17,6 @@ use regent_sys::file::with_suffix;
 
 use super::base::make_pipe;
 use super::copy_limits::{Limited, relay};
-use super::ddl_log::DdlLog;
 
 /// The heartbeat ends a backup that stalls.
 const COPY: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -75,7 +75,7 @@ impl CopyDonor {
         Err(EngineError::new("send a copy", Fault::Tool, detail))
     }
 
-    pub(super) fn ddl_log(&self) -> anyhow::Result<DdlLog> {
+    pub(super) fn ddl_log(&self) -> Result<DdlLog, EngineError> {
         DdlLog::read(&self.data)
     }
 

@@ -262,6 +262,15 @@ impl Reclone for Mariadb {
         let call = Call::new("prepare to serve a clone", deadline);
         receive::apply_alone(&mut *self.control(&call).await?, &call, begins).await
     }
+
+    async fn check_donation(&self, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("read the DDL log", deadline);
+        let connection = super::PersistentConnection::new(self.logged.clone().silent());
+        let log = async { super::DdlLog::load(&mut *connection.lock(&call).await?, &call, &self.config.data_dir).await };
+        // A server parameter that forbids this query must not rule out every clone.
+        let log = log.await.inspect_err(|error| tracing::warn!(%error, "Cannot check the clone for concurrent DDL"));
+        log.map_or(Ok(()), |log| log.check_nothing_recreated())
+    }
 }
 
 #[async_trait]

@@ -32,6 +32,11 @@ pub trait Reclone: Send + Sync {
     /// # Errors
     /// The server cannot be a donor now.
     async fn donates(&self, begins: bool, deadline: Duration) -> Result<(), EngineError>;
+
+    /// Fails if the last [`Reclone::donation`] job succeeded, but concurrent DDL has made its output incomplete.
+    async fn check_donation(&self, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
 }
 
 /// Supports base backups, restores and major upgrades.

@@ -76,10 +76,17 @@ pub(crate) async fn fetch(
     let task = tokio::spawn(async move {
         let pumped: io::Result<()> = async {
             let mut sender = open_sender(&path).await?;
-            while let Some(chunk) = timeout(STALL, donation.chunk()).await.map_err(io::Error::other)?? {
-                timeout(STALL, sender.write_all(&chunk)).await.map_err(io::Error::other)??;
+            loop {
+                match timeout(STALL, donation.chunk()).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                    Ok(Some(chunk)) => timeout(STALL, sender.write_all(&chunk)).await??,
+                    Ok(None) => return Ok(()),
+                    Err(error) => {
+                        // The donor may reject a complete stream. The tool must fail then, and it does on bytes that are no chunk.
+                        timeout(STALL, sender.write_all(b"the donor has aborted this stream")).await??;
+                        return Err(error);
+                    }
+                }
             }
-            Ok(())
         }
         .await;
         if let Err(error) = pumped {
@@ -118,7 +125,7 @@ pub(crate) async fn donate(
         let (read, done) = tokio::join!(reader, job);
         let failure = match (&read, &done) {
             (Err(error), _) => Some(format!("the stream broke: {error}")),
-            (_, Ok(Done::JobDone { code: 0, .. })) => None,
+            (_, Ok(Done::JobDone { code: 0, .. })) => engine.check_donation(PREPARES).await.err().map(|error| error.to_string()),
             (_, Ok(Done::JobDone { code, tail })) => Some(format!("the clone tool exited with {code}: {tail}")),
             (_, Ok(other)) => Some(format!("unexpected reply {other:?}")),
             (_, Err(error)) => Some(error.to_string()),

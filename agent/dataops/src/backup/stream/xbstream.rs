@@ -14,11 +14,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use regent_archive::paged::Sink;
-use regent_engine::mariadb::POSITION_FILES;
+use regent_engine::mariadb::{DdlLog, POSITION_FILES};
 
 use super::BUFFER;
 use super::fixups::{self, Fixup, relative};
-use crate::backup::ddl_log::unsafe_ddl;
 
 const MAGIC: &[u8; 8] = b"XBSTCK01";
 /// Bounds a path and the position file.
@@ -62,7 +61,7 @@ pub(super) fn unpack(mut input: impl BufRead, sink: &mut Sink) -> anyhow::Result
             b'E' => unpacker.close(&path)?,
             // A dropped database may exist again, with files that were already sent. `--prepare` removes its old tables.
             b'D' if path.components().count() == 1 => {}
-            b'D' | b'R' => return Err(unsafe_ddl(path.display())),
+            b'D' | b'R' => return Err(DdlLog::unsafe_ddl(path.display()).into()),
             _ => bail!("mariadb-backup sent a chunk of the unknown type {kind}: set `backup.method: copy`"),
         }
     }
