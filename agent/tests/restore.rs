@@ -64,19 +64,9 @@ impl World {
 
     async fn store_base(&self, place: &Place) {
         let manifest = Manifest {
-            engine: EngineKind::Mariadb,
             server_version: "11.8.2-MariaDB".into(),
-            system_id: String::new(),
-            position: regent_core::Position::Mariadb("0-1-7".parse().expect("a GTID")),
-            at: self.made,
-            bytes: 0,
-            stored: 0,
-            parts: 0,
-            encrypted: false,
             member: "m2".into(),
-            checked: Vec::new(),
-            settings: None,
-            invalid_databases: Vec::new(),
+            ..Manifest::new(EngineKind::Mariadb, regent_core::Position::Mariadb("0-1-7".parse().expect("a GTID")), self.made)
         };
         place.store_base(manifest, &self.path("copy"), &|_| ()).await.expect("stored");
     }

@@ -22,8 +22,8 @@ CRATES = [
 CLIENTS = dict.fromkeys(("ctl", "controller"), ("access", "client", "certs", "console", "core", "journal", "proxyapi", "sys"))
 # The modules of `dataops`, by the same rule.
 FEATURES = [
-    "command free_space progress server_version postgres_binaries",
-    "scratch",
+    "available_memory command free_space progress server_version postgres_binaries",
+    "scratch server_cache",
     "backup dispose journal migrate",
     "restore",
     "upgrade",
