@@ -114,7 +114,8 @@ impl Member {
         let least = if strict { Progress::Behind } else { Progress::Applied };
         let mut wider = set.clone();
         wider.extend(self.joiners(now, epoch, set.len(), least));
-        let acks = if wider.len() as u64 >= u64::from(wanted) { wanted } else { required };
+        // A replica acknowledges only once it is in the committed set. A rule that counted on a joiner would block all commits.
+        let acks = if self.has_enough(&set, wanted) { wanted } else { required };
         if acks > required {
             self.sync.step = Step::Prove { members: wider, acks };
             self.sync_op(SyncOp::SetRule { required_acks: acks });
