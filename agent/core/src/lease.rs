@@ -23,6 +23,8 @@ pub struct Holder {
     next: u64,
     sent: BTreeMap<u64, Clocks>,
     held: Option<(Epoch, Deadline)>,
+    /// The length of the last grant.
+    length: Option<Duration>,
 }
 
 /// The leader's side; new with every term, so that a leader that regains office trusts nothing of its past.
@@ -64,8 +66,14 @@ impl Holder {
             Some((held, _)) if held > epoch => return None,
             _ => new,
         };
-        self.held = Some((epoch, deadline));
+        (self.held, self.length) = (Some((epoch, deadline)), Some(lease));
         Some(deadline)
+    }
+
+    /// Scales a `part` of the `configured` lease down to the last grant. After the lease is raised, the new budgets would use up
+    /// the old grant at once.
+    pub(crate) fn scaled(&self, part: Duration, configured: Duration) -> Duration {
+        self.length.filter(|length| *length < configured).map_or(part, |length| part.mul_f64(length.div_duration_f64(configured)))
     }
 
     /// The deadline of the lease for `epoch`, over or not.
@@ -93,7 +101,7 @@ impl Holder {
     /// Gives the lease up. Outstanding requests can grant nothing any more.
     pub fn clear(&mut self) {
         self.sent.clear();
-        self.held = None;
+        (self.held, self.length) = (None, None);
     }
 }
 

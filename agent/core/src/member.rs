@@ -281,6 +281,7 @@ impl Member {
     }
 
     pub(crate) fn lease_fits(&self, epoch: Epoch, now: Clocks) -> bool {
-        self.holder.left(epoch, now) > Duration::from_millis(self.state.settings.stop_budget_ms)
+        let settings = &self.state.settings;
+        self.holder.left(epoch, now) > self.holder.scaled(Duration::from_millis(settings.stop_budget_ms), settings.lease())
     }
 }

@@ -25,7 +25,7 @@ impl Member {
     /// Sends a report at each renew interval, and at once after an appointment. A lease is asked only while the server is
     /// healthy, and only from a supervisor that is there to enforce it.
     pub(super) fn renew(&mut self, now: Clocks) {
-        let interval = self.state.settings.renew_interval();
+        let interval = self.holder.scaled(self.state.settings.renew_interval(), self.state.settings.lease());
         if self.last_renew.is_some_and(|last| now.at_most_since(last) < interval) {
             return;
         }

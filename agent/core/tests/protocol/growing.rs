@@ -8,7 +8,7 @@ use regent_core::message::RenewReply;
 use regent_core::state::{Applied, Command, SyncMode};
 use regent_core::{ClusterState, Epoch, MemberId};
 
-use super::support::{A, B, C, Machine, appointment, facts, peer, position, promoted, renewal, serving};
+use super::support::{A, B, C, Machine, appointment, facts, op, peer, position, promoted, renewal, serving};
 
 /// B serves epoch 2, and was alone when it was appointed.
 fn alone() -> ClusterState {
@@ -33,13 +33,22 @@ fn news(b: &mut Machine) -> Vec<Output> {
 }
 
 fn hears(b: &mut Machine, attached: &[MemberId], acknowledges: bool) -> Vec<Output> {
+    hears_some(b, attached, |_| acknowledges)
+}
+
+fn hears_some(b: &mut Machine, attached: &[MemberId], acknowledges: impl Fn(MemberId) -> bool) -> Vec<Output> {
     b.now += 300;
     let mut outputs = b.step(Input::Tick);
-    let peers = vec![peer(A, acknowledges), peer(C, acknowledges)];
+    let peers = vec![peer(A, acknowledges(A)), peer(C, acknowledges(C))];
     let request = renewal(&outputs).expect("it renews");
     outputs.extend(b.step(Input::Renewed(RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 1000, peers })));
     outputs.extend(b.step(Input::Status(Box::new(facts(9)))));
-    let replica = |member: &MemberId| AttachedReplica { member: *member, acknowledges, streaming: true, seeks: false };
+    let replica = |member: &MemberId| AttachedReplica {
+        member: *member,
+        acknowledges: acknowledges(*member),
+        streaming: true,
+        seeks: false,
+    };
     outputs.extend(b.step(Input::Attached(attached.iter().map(replica).collect())));
     outputs
 }
@@ -115,4 +124,31 @@ fn a_first_primary_gives_its_replicas_the_usual_time_to_come_back_once_they_were
         carries_out(&mut b, &mut state, outputs)
     });
     assert!(gives_up, "they do not come back");
+}
+
+#[test]
+fn commits_wait_for_a_second_replica_only_after_it_has_joined_the_sync_set() {
+    let (mut b, mut state) = (promoted(), alone());
+    (state.sync.mode, state.sync.members, state.sync.required_acks) = (SyncMode::Sync, [A].into(), 1);
+    // A fourth member, which is down.
+    state.members.insert(MemberId(4), state.members[&A].clone());
+    b.step(Input::State(Arc::new(state.clone())));
+    for _ in 0..20 {
+        let set = state.sync.members.clone();
+        let outputs = hears_some(&mut b, &[A, C], |member| set.contains(&member));
+        assert!(!carries_out(&mut b, &mut state, outputs));
+        assert!(state.sync.required_acks as usize <= set.len(), "only {set:?} could acknowledge");
+    }
+    assert_eq!((state.sync.members, state.sync.required_acks), ([A, C].into(), 2));
+}
+
+#[test]
+fn raising_the_lease_and_its_budgets_does_not_fence_the_primary() {
+    let (mut b, mut state) = (promoted(), grown());
+    (state.settings.lease_ms, state.settings.stop_budget_ms) = (9000, 2250);
+    let mut outputs = b.step(Input::State(Arc::new(state)));
+    b.now += 300;
+    outputs.extend(b.step(Input::Tick));
+    assert!(outputs.iter().any(|output| matches!(output, Output::Renew(renew) if renew.lease_for.is_some())), "{outputs:?}");
+    assert_eq!(op(&outputs), None);
 }
