@@ -32,7 +32,7 @@ impl Member {
         self.leave(now);
     }
 
-    fn start_op(&mut self, now: Clocks, op: Op) {
+    pub(super) fn start_op(&mut self, now: Clocks, op: Op) {
         self.op_next += 1;
         match (&op, &self.goal) {
             (Op::Promote { .. }, Goal::Serve { epoch, .. }) => {

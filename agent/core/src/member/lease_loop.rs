@@ -116,7 +116,7 @@ impl Member {
             None if serving && left > Duration::from_millis(settings.kill_budget_ms) => {
                 self.announce(epoch, false);
                 self.trouble = "fencing itself: the lease could not be renewed".to_owned();
-                self.fence_softly(now);
+                self.start_op(now, Op::SoftFence);
             }
             _ => self.doom("the lease expired"),
         }
@@ -142,11 +142,5 @@ impl Member {
         }
         self.holder.clear();
         self.vacate(epoch, why, None, None);
-    }
-
-    fn fence_softly(&mut self, now: Clocks) {
-        self.op_next += 1;
-        self.op = Some(super::RunningOp { id: self.op_next, op: Op::SoftFence, since: now, epoch: self.record.newest });
-        self.out.push_back(Output::Op { id: self.op_next, op: Op::SoftFence });
     }
 }
