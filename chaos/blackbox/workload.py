@@ -49,8 +49,12 @@ class Session:
                 yield
             finally:
                 self._stop.set()
-                if self._process:
-                    self._process.kill()
+                self.disconnect()
+
+    def disconnect(self) -> None:
+        """Ends the current client. It has no timeout of its own, and a powered-off server resets no connection."""
+        if self._process:
+            self._process.kill()
 
     def wait_for_progress(self) -> None:
         before = len(self.answers)

@@ -3,7 +3,7 @@
 import json
 
 from commands import TIMING, error_of, step, wait_for, wait_for_answer
-from database import Database
+from database import Database, is_true
 from kubernetes import ENGINE, PROD, helm, install_regent, node_lost
 from statefulset import CREATE_ORDERS, StatefulSet, recovery_target
 from workload import Writer
@@ -44,12 +44,13 @@ def test_loss_of_each_node():
     shop.change(witness={"nodeSelector": None})
     shop.wait_until_ready()
     assert len({pod["spec"]["nodeName"] for pod in shop.pods()}) == 3
-    assert (shop.status()["copies"], shop.status()["says"]) == ("2/2", "")
+    assert shop.status()["copies"] == "2/2" and is_true(shop.status(), "Redundant")
     shop.sql(Writer.TABLE)
     with shop.writing() as writer:
         for role in ("primary", "witness", "replica"):
             wait_until_redundant(shop)
             with node_lost(pod_of(role)):
+                writer.disconnect()
                 # This takes longer than a lease, so the next write proves that two votes renew it.
                 wait_for_answer("2", lambda: PROD.field("pdb/shop-regent", ".status.currentHealthy"))
                 assert drains() == "0"
