@@ -129,7 +129,7 @@ def test_stopped_member_and_skewed_clock(shop, monkeypatch):
     witness.stop()
     unknown = [f"unknown {check} m3" for check in ("ports", "clocks", "versions", "certificates", "backups")]
     expect(shop, 1, "failed quorum", "failed failover", "failed members m3", "warning ports m3", *unknown)
-    # The faketime program would not pass on the signal that stops the member.
+    # The faketime program would not pass on the signal that stops the member. Its library needs a dynamically linked agent.
     with monkeypatch.context() as patch:
         patch.setenv("LD_PRELOAD", run("faketime", "-m", "now", "printenv", "LD_PRELOAD").strip())
         patch.setenv("FAKETIME", "+90")

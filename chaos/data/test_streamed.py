@@ -296,6 +296,8 @@ def test_tablespaces_partial_and_in_place_restores_and_a_damaged_page():
         assert_same(now, contents(cluster.start().db, "d"))
 
         cluster.restart()
+        # Otherwise the backup's checkpoint could overwrite the damage from the cache.
+        db.sql("CHECKPOINT" if POSTGRES else "FLUSH LOCAL TABLES earlier FOR EXPORT", "d")
         table = member.data / db.sql("SELECT pg_relation_filepath('earlier')", "d") if POSTGRES else place / "d/earlier.ibd"
         with table.open("r+b") as file:
             file.seek(5000 if POSTGRES else 3 * 16384 + 5000)
