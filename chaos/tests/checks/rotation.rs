@@ -103,8 +103,10 @@ fn every_pytest_scenario_is_in_the_table() {
     let commands = commands();
     for suite in ["data", "manual", "pods"] {
         for (name, _) in files(suite, ".py").into_iter().filter(|(name, _)| name.starts_with("test_")) {
-            let wanted = [format!("chaos/{suite}/run.sh"), format!("{name}.py")];
-            assert!(commands.iter().any(|words| wanted.iter().all(|word| words.contains(word))), "no row runs {wanted:?}");
+            let (file, runners) = (format!("{name}.py"), ["run", "fresh"].map(|script| format!("chaos/{suite}/{script}.sh")));
+            let is_run =
+                commands.iter().any(|words| words.contains(&file) && runners.iter().any(|runner| words.contains(runner)));
+            assert!(is_run, "no row runs {suite}/{file}");
         }
     }
 }
