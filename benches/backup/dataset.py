@@ -36,7 +36,9 @@ def load(db: Client, size_mb: int) -> int:
 
 
 def change_one_percent_of_pages(db: Client, rows: int) -> None:
-    db.sql(f"UPDATE items SET n = n + 1 WHERE id IN ({','.join(map(str, range(1, rows, 100 * ROWS_PER_PAGE)))})")
+    # A fixed step would hit the same rows of each batch, and those pages would compress to nothing.
+    ids = random.Random(1).sample(range(1, rows, ROWS_PER_PAGE), rows // ROWS_PER_PAGE // 100)
+    db.sql(f"UPDATE items SET n = n + 1 WHERE id IN ({','.join(map(str, ids))})")
 
 
 def flush(db: Client) -> None:
