@@ -19,7 +19,8 @@ impl Store {
             return self.attempts(Kind::List, folder, || self.probe(folder, after)).await;
         }
         let names = self.list(folder, after.map(file).as_deref()).await?;
-        Ok(names.into_iter().filter_map(|(name, bytes)| Some((name.parse().ok()?, bytes))).collect())
+        let own = |(name, bytes): (String, u64)| Some((name.parse().ok().filter(|number| file(*number) == name)?, bytes));
+        Ok(names.into_iter().filter_map(own).collect())
     }
 
     /// A directory can only be listed whole, but a file is found quickly by its name.
