@@ -25,6 +25,8 @@ impl Member {
     ) {
         let known = self.supervisor.replace(nonce);
         self.empty_dir = empty;
+        // Renewals without a supervisor asked for no lease, and a primary's old one is running out.
+        self.last_renew = self.last_renew.filter(|_| armed.is_none());
         let unfinished = self.record.appointed.filter(|(epoch, _)| *epoch > self.record.vacated);
         if !running {
             // Its agent has died with it, or before it: what it wrote last is as open as if we had seen its end.

@@ -127,6 +127,14 @@ fn a_server_under_another_supervisor_than_the_appointed_is_killed() {
 }
 
 #[test]
+fn a_restarted_agent_asks_for_the_lease_as_soon_as_it_has_its_supervisor() {
+    let record = Record { newest: Epoch(2), appointed: Some((Epoch(2), NONCE)), promoted: Some(Epoch(2)), ..Record::default() };
+    let mut b = Machine::alone(EngineKind::Mysql, record, &serving());
+    let armed = Some((Epoch(2), at(0).deadline(Duration::from_secs(1))));
+    assert!(renewal(&b.step(Input::SupervisorUp { nonce: NONCE, running: true, armed, empty: false })).is_some());
+}
+
+#[test]
 fn a_doomed_server_has_vacated_nothing_before_its_end() {
     let mut b = Machine::start(Record::default(), &serving());
     let (id, _) = leased(&mut b).expect("it promotes");
