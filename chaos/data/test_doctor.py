@@ -125,11 +125,12 @@ def test_broken_repository(shop):
 
 
 def test_stopped_member_and_skewed_clock(shop, monkeypatch):
+    assert "INTERP" in run("readelf", "-l", PROGRAMS / "regent"), "faketime needs a dynamically linked agent"
     witness = shop.members[2]
     witness.stop()
     unknown = [f"unknown {check} m3" for check in ("ports", "clocks", "versions", "certificates", "backups")]
     expect(shop, 1, "failed quorum", "failed failover", "failed members m3", "warning ports m3", *unknown)
-    # The faketime program would not pass on the signal that stops the member. Its library needs a dynamically linked agent.
+    # The faketime program would not pass on the signal that stops the member.
     with monkeypatch.context() as patch:
         patch.setenv("LD_PRELOAD", run("faketime", "-m", "now", "printenv", "LD_PRELOAD").strip())
         patch.setenv("FAKETIME", "+90")
@@ -217,11 +218,14 @@ def plant_literals(shop):
     wait_for("the replica's error", lambda: re.search("Duplicate entry|1062", doctor(shop).stdout), pause=0.1)
 
 
-def test_the_bundle_has_no_secrets(shop):
+def test_the_public_status_and_the_bundle_have_no_secrets(shop):
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Refusing) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         plant_credentials(shop, f"http://127.0.0.1:{server.server_port}")
         plant_literals(shop)
+        for member in shop.members:
+            for path in ("patroni", "cluster", "backups", "metrics"):
+                assert "PLANTED" not in run("curl", "-sS", f"http://127.0.0.1:{member.ports['api']}/{path}")
         bundle = directory() / "support.tar.gz"
         assert doctor(shop, "--bundle", bundle).returncode == 1
         server.shutdown()

@@ -14,6 +14,7 @@ pub mod client_rules;
 mod compat;
 pub mod config;
 pub mod error;
+mod error_text;
 pub mod examine;
 mod external;
 pub mod host;

@@ -58,8 +58,16 @@ pub(super) fn explain(url: &str, what: &str, error: &object_store::Error) -> Err
         )),
         object_store::Error::NotFound { .. } => Error::Missing { store, name: what.to_owned() },
         object_store::Error::InvalidPath { .. } | object_store::Error::UnknownConfigurationKey { .. } => refused(&text),
-        _ => away(format!("{what}: {text}")),
+        _ => away(format!("{what}: {}", without_credentials(&text))),
     }
+}
+
+/// A store may echo the request's headers in its XML reply, and a URL's query may be a signature. The backup status is public.
+fn without_credentials(text: &str) -> String {
+    let (head, reply) = text.split_once('<').unwrap_or((text, ""));
+    let element = |name| reply.split_once(name)?.1.split('<').next();
+    let words = head.split_whitespace().filter_map(|word| word.split('?').next());
+    words.chain(["<Code>", "<Message>"].into_iter().filter_map(element)).collect::<Vec<_>>().join(" ")
 }
 
 fn io_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a io::Error> {
@@ -108,6 +116,13 @@ mod tests {
             assert!(error.to_string().contains(remedy) && error.to_string().starts_with("s3://shop/backups: "), "{error}");
             assert!(!error.may_pass());
         }
+    }
+
+    #[test]
+    fn an_unknown_error_keeps_its_code_and_loses_credentials() {
+        let reply = "<Error><Code>Odd</Code><Message>Try later.</Message><Token-0>secret</Token-0></Error>";
+        let error = said(&format!("GET https://store/a?sig=secret 400: {reply}")).to_string();
+        assert!(error.ends_with("GET https://store/a 400: Odd Try later."), "{error}");
     }
 
     #[test]

@@ -6,6 +6,7 @@ use regent_core::Position;
 use regent_core::position::{MariadbGtids, PositionError};
 
 use crate::error::{EngineError, Fault};
+use crate::error_text::without_values;
 use crate::mysql_family::session::{Call, PARTED, Row, Session, SqlError};
 
 /// All of it, in one batch; the results are told apart by their columns.
@@ -213,7 +214,7 @@ impl Channel {
             receiver_errno: row.number("Last_IO_Errno").unwrap_or(0),
             receiver_error: text("Last_IO_Error"),
             applier_errno: row.number("Last_SQL_Errno").unwrap_or(0),
-            applier_error: text("Last_SQL_Error"),
+            applier_error: without_values(row.text("Last_SQL_Error")),
             received: text("Gtid_IO_Pos"),
             source_log: text("Master_Log_File"),
             source_position: text("Read_Master_Log_Pos"),

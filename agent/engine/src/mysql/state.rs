@@ -6,6 +6,7 @@ use regent_core::position::GtidSet;
 use super::binlog_position::{self, BinlogPosition};
 use super::by_position;
 use crate::error::{EngineError, Fault};
+use crate::error_text::without_values;
 use crate::mysql_family::session::{Call, PARTED, Row, Session};
 use crate::types::{ReceiverStatus, Status};
 
@@ -164,7 +165,7 @@ impl State {
             } else if row.has("receiver") {
                 state.channel = Some(Channel::from_row(row, call)?);
             } else if let (Some(channel), Some(number)) = (&mut state.channel, row.number("applier_errno")) {
-                channel.applier_error = (number, row.text("applier_error").to_owned());
+                channel.applier_error = (number, without_values(row.text("applier_error")));
             }
         }
         let receiving = state.channel.as_ref().is_some_and(|channel| channel.receiver != "OFF");

@@ -16,6 +16,7 @@ use super::copy::{Program, ProgramKind, Sink, Source, Table, names, step};
 use super::session::{Call, Session, Target, identifier, literal};
 use crate::config::Secret;
 use crate::error::{EngineError, Fault, last_lines};
+use crate::error_text::without_values;
 use crate::host::Host;
 
 pub(crate) const DOING: &str = "copy the source server";
@@ -223,7 +224,10 @@ pub(crate) async fn run<T>(
         match host.ask(Ask::Run(job), LONGEST).await? {
             Done::JobDone { code: 0, .. } => Ok(()),
             Done::JobDone { code, tail } => {
-                Err(EngineError::new(DOING, Fault::Tool, format!("exit code {code}: {}", last_lines(&tail, 4))))
+                tracing::error!(output = last_lines(&tail, 4), "The import failed");
+                // The client prints the failed statement before its error.
+                let error = tail.rfind("\nERROR ").map_or(&*tail, |start| &tail[start..]);
+                Err(EngineError::new(DOING, Fault::Tool, format!("exit code {code}: {}", without_values(&last_lines(error, 4)))))
             }
             other => Err(EngineError::new(DOING, Fault::Tool, format!("unexpected reply: {other:?}"))),
         }

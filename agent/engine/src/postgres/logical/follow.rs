@@ -8,6 +8,7 @@ use regent_supervisor::protocol::{Ask, Done};
 use super::super::session::{Call, Lease, literal};
 use super::{HOME, Logical, SHORT, definitions, names, once, patient};
 use crate::error::{EngineError, Fault};
+use crate::error_text::without_values;
 use crate::host::Host;
 
 /// Longest filling of all materialized views of a database.
@@ -55,7 +56,7 @@ impl Logical {
     /// Why a subscription has stopped last, as far as the own server's last words tell.
     pub async fn last_error(&self, host: &dyn Host) -> Option<String> {
         let Ok(Done::Said { words }) = host.ask(Ask::Listen, SHORT).await else { return None };
-        error_before_the_end(&words).map(str::to_owned)
+        error_before_the_end(&words).map(without_values)
     }
 
     /// Fills the materialized views that are filled there and not here. Call it once the tables have their rows.

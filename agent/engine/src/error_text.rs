@@ -1,0 +1,44 @@
+//! Removes row values from a server's error message, because anybody can read a member's status. Pure.
+
+/// A quotation after one of these words is a name. After `error`, it is a nested message.
+const BEFORE_NAMES: &str = "collation column constraint database engine error extension file function in index log plugin relation \
+                            role schema table tablespace transaction user view";
+/// The only values that servers do not quote.
+const BEFORE_BARE_VALUE: &str = "partition for value";
+
+/// Ends the message at its first value. A value has no reliable end, because servers truncate it and do not escape it.
+pub(crate) fn without_values(message: &str) -> String {
+    let quoted = message.match_indices(['\'', '"']).map(|(at, _)| at).find(|at| opens_value(&message[..*at]));
+    let bare = message.find(BEFORE_BARE_VALUE).map(|at| at + BEFORE_BARE_VALUE.len());
+    match quoted.into_iter().chain(bare).min() {
+        Some(end) => format!("{} … (see the log)", message[..end].trim_end()),
+        None => message.to_owned(),
+    }
+}
+
+fn opens_value(before: &str) -> bool {
+    let word = before.trim_end_matches([' ', ':']).rsplit([' ', '\'']).next().unwrap_or_default();
+    let opens = before.is_empty() || before.ends_with([' ', '(', ',', '=']);
+    opens && !BEFORE_NAMES.split(' ').any(|known| known.eq_ignore_ascii_case(word))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_stay_and_values_go() {
+        for (kept, removed) in [
+            ("Worker 1 failed executing transaction 'u:5'; Duplicate entry", "'O'Brien' for key 'PRIMARY'"),
+            ("Error 'Table 'a.t' doesn't exist' on query. Default database: 'a'. Query:", "'UPDATE t SET pin = 1234'"),
+            ("Error 'Incorrect integer value:", "'é' for column 'n''"),
+            ("Table has no partition for value", "1234"),
+            ("invalid input syntax for type integer:", "\"x\""),
+        ] {
+            assert_eq!(without_values(&format!("{kept} {removed}")), format!("{kept} … (see the log)"));
+        }
+        for harmless in ["", "Can't find record in 't'", "new row for relation \"t\" violates check constraint \"c\""] {
+            assert_eq!(without_values(harmless), harmless);
+        }
+    }
+}
