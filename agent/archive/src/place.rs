@@ -62,11 +62,10 @@ impl Store {
     ///
     /// The store cannot be read.
     pub async fn foundings(&self, cluster: &str) -> Result<Vec<Founding>, Error> {
-        let here = self.below(cluster);
-        let mut foundings = Vec::new();
-        for id in here.folders("").await? {
-            foundings.extend(here.find_json::<Founding>(&format!("{id}/{}", name::FOUNDING)).await?);
-        }
+        let here = &self.below(cluster);
+        let read = |id: String| async move { here.find_json::<Founding>(&format!("{id}/{}", name::FOUNDING)).await };
+        let found: Vec<_> = stream::iter(here.folders("").await?).map(read).buffered(MANY).try_collect().await?;
+        let mut foundings: Vec<Founding> = found.into_iter().flatten().collect();
         foundings.sort_by_key(|founding| founding.at);
         Ok(foundings)
     }

@@ -4,7 +4,7 @@ use super::Place;
 use super::pieces::split;
 use crate::catalogue::Plan;
 use crate::error::Error;
-use crate::layout::name;
+use crate::layout::{Piece, name};
 use crate::seal;
 
 /// Bytes in which the beginning of what is encrypted is found.
@@ -19,16 +19,21 @@ impl Place {
     ///
     /// There is no key, or only its public part, or it is another one; something is missing, or the store cannot be read.
     pub async fn see_key(&self, plan: &Plan) -> Result<(), Error> {
-        let part = name::part(&plan.base, 0);
-        let start = self.store.get_start(&part, START).await?;
-        seal::opens(&start, self.store.key()).map_err(|why| Error::damaged(&part, why))?;
-        for piece in plan.pieces.first().into_iter().chain(plan.pieces.last()) {
-            let name = name::piece(piece.reign, piece.number);
-            let start = self.store.get_start(&name, START).await?;
-            // What is known of a piece stands before it, and may be longer.
-            let Ok((_, sealed)) = split(&name, &start) else { continue };
-            seal::opens(sealed, self.store.key()).map_err(|why| Error::damaged(&name, why))?;
-        }
-        Ok(())
+        let base = async {
+            let part = name::part(&plan.base, 0);
+            let start = self.store.get_start(&part, START).await?;
+            seal::opens(&start, self.store.key()).map_err(|why| Error::damaged(&part, why))
+        };
+        let (base, first, last) =
+            tokio::join!(base, self.check_piece_key(plan.pieces.first()), self.check_piece_key(plan.pieces.last()));
+        base.and(first).and(last)
+    }
+
+    async fn check_piece_key(&self, piece: Option<&Piece>) -> Result<(), Error> {
+        let Some(name) = piece.map(|piece| name::piece(piece.reign, piece.number)) else { return Ok(()) };
+        let start = self.store.get_start(&name, START).await?;
+        // The header may be longer than what was read.
+        let Ok((_, sealed)) = split(&name, &start) else { return Ok(()) };
+        seal::opens(sealed, self.store.key()).map_err(|why| Error::damaged(&name, why))
     }
 }

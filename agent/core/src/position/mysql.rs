@@ -1,5 +1,6 @@
 //! MySQL: GTID sets, tags included.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -24,7 +25,7 @@ impl GtidSet {
     /// Adds one GTID or interval.
     pub fn insert(&mut self, source: &str, first: u64, last: u64) {
         invariant!(first >= 1 && first <= last, "GTID interval {first}-{last}");
-        let intervals = self.sources.entry(source.to_ascii_lowercase()).or_default();
+        let intervals = self.sources.entry(source.to_ascii_lowercase()).or_insert_with(|| Vec::with_capacity(1));
         intervals.push((first, last));
         normalise(intervals);
     }
@@ -111,14 +112,13 @@ impl GtidSet {
 /// Sorts and merges overlapping and adjacent intervals.
 fn normalise(intervals: &mut Vec<(u64, u64)>) {
     intervals.sort_unstable();
-    let mut merged: Vec<(u64, u64)> = Vec::with_capacity(intervals.len());
-    for &(first, last) in intervals.iter() {
-        match merged.last_mut() {
-            Some(previous) if first <= previous.1.saturating_add(1) => previous.1 = previous.1.max(last),
-            _ => merged.push((first, last)),
+    intervals.dedup_by(|next, previous| {
+        let touches = next.0 <= previous.1.saturating_add(1);
+        if touches {
+            previous.1 = previous.1.max(next.1);
         }
-    }
-    *intervals = merged;
+        touches
+    });
 }
 
 /// `from` without `what`; both normalised.
@@ -168,11 +168,11 @@ impl FromStr for GtidSet {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let bad = || PositionError { what: "GTID set", text: text.to_owned() };
         let mut set = Self::default();
-        let cleaned: String = text.chars().filter(|c| !c.is_whitespace()).collect();
+        let cleaned: String = text.split_whitespace().collect();
         for group in cleaned.split(',').filter(|group| !group.is_empty()) {
             let mut parts = group.split(':');
-            let uuid = parts.next().filter(|uuid| uuid.len() == 36).ok_or_else(bad)?.to_ascii_lowercase();
-            let mut source = uuid.clone();
+            let uuid = parts.next().filter(|uuid| uuid.len() == 36).ok_or_else(bad)?;
+            let mut source = Cow::from(uuid);
             let mut intervals = 0;
             for part in parts {
                 if part.starts_with(|c: char| c.is_ascii_digit()) {
@@ -185,7 +185,7 @@ impl FromStr for GtidSet {
                     set.insert(&source, first, last);
                     intervals += 1;
                 } else if part.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') {
-                    source = format!("{uuid}:{}", part.to_ascii_lowercase());
+                    source = format!("{uuid}:{part}").into();
                 } else {
                     return Err(bad());
                 }
