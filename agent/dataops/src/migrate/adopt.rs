@@ -9,6 +9,7 @@
 mod data_dir;
 mod journal;
 mod mounted;
+mod mounts;
 mod old_server;
 mod pod;
 mod replica;
@@ -138,6 +139,7 @@ fn examine(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Re
     let from = from.canonicalize().with_context(|| format!("{}: specify the old data directory with --from", from.display()))?;
     let place = DataDirFacts::look(config, database, &from)?;
     let mut findings = place.judge();
+    findings.extend(mounts::image_layer(&from).filter(|_| from != database.data_dir));
     let server = old_server::find(&from);
     let old = match &server {
         // What holds for the directory alone may keep its server from being understood at all.

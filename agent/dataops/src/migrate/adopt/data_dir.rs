@@ -11,6 +11,8 @@ use regent_node::config::{Config, Database};
 use regent_node::disk_reserve;
 use regent_node::pod::existing_data::ASIDE;
 
+use super::mounts;
+
 /// Whose directory it is.
 const MARKS: [(&str, EngineKind); 3] =
     [("PG_VERSION", EngineKind::Postgres), ("mysql.ibd", EngineKind::Mysql), ("aria_log_control", EngineKind::Mariadb)];
@@ -61,7 +63,6 @@ pub(super) struct DataDirFacts {
 impl DataDirFacts {
     pub(super) fn look(config: &Config, database: &Database, from: &Path) -> anyhow::Result<Self> {
         let (to, meta) = (database.data_dir.clone(), fs::metadata(from)?);
-        let device = |path: &Path| fs::metadata(path).ok().map(|meta| meta.dev());
         let home = to.ancestors().skip(1).find(|path| path.exists()).unwrap_or_else(|| Path::new("/"));
         let in_place = to.canonicalize().is_ok_and(|to| to == from);
         let parent = to.parent().filter(|parent| parent.exists());
@@ -71,8 +72,8 @@ impl DataDirFacts {
             holds: MARKS.iter().find(|(mark, _)| from.join(mark).exists()).map(|(_, kind)| *kind),
             others: OTHERS.iter().map(|(file, ..)| *file).filter(|file| from.join(file).exists()).collect(),
             links: links(from),
-            is_mount_point: is_mount_point(from),
-            is_other_volume: device(home).is_some_and(|home| home != meta.dev()),
+            is_mount_point: mounts::is_mount_point(from),
+            is_other_volume: mounts::differ(home, from),
             is_taken: !in_place && fs::read_dir(&to).is_ok_and(|mut entries| entries.next().is_some()),
             closed_parent: parent.filter(|parent| !may_write(parent, meta.uid(), meta.gid())).map(Path::to_owned),
             has_agent: config.directory.join("raft").exists(),
@@ -159,12 +160,6 @@ impl DataDirFacts {
         }
         all
     }
-}
-
-/// Whether it cannot be renamed.
-pub(super) fn is_mount_point(dir: &Path) -> bool {
-    let device = |path: &Path| fs::metadata(path).ok().map(|meta| meta.dev());
-    dir.parent().and_then(device).is_some_and(|parent| Some(parent) != device(dir))
 }
 
 /// Not the database's: what lies at the root of a volume.

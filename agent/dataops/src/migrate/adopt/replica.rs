@@ -10,7 +10,7 @@ use regent_engine::Heritage;
 use regent_node::config::{Config, Database};
 use regent_node::pod::existing_data::ASIDE;
 
-use super::{AdoptArgs, data_dir, how_to_stop, old_server};
+use super::{AdoptArgs, data_dir, how_to_stop, mounts, old_server};
 
 /// In the root of a volume: what is set aside, until all of it is there.
 const PART: &str = "before-regent.part";
@@ -45,6 +45,9 @@ pub(super) fn set_aside(args: &AdoptArgs, config: &Config, database: &Database) 
             from.display(),
             old.upstream
         )));
+    }
+    if let Some(finding) = mounts::image_layer(&from) {
+        bail!(Reason::SourceNotEligible.tag(format!("{finding}; nothing was changed")));
     }
     let aside = free_place(&from)?;
     println!("The server on {} is a replica of {}.", from.display(), old.upstream);
@@ -93,7 +96,7 @@ pub(super) fn is_begun(volume: &Path) -> bool {
 
 /// A name that nothing has yet: with something appended, or that of a folder in it where it is the root of a volume.
 fn free_place(from: &Path) -> anyhow::Result<PathBuf> {
-    let is_root = data_dir::is_mount_point(from);
+    let is_root = mounts::is_mount_point(from);
     let name = |number: u32| match (is_root, number) {
         (true, 1) => from.join(ASIDE),
         (true, number) => from.join(format!("{ASIDE}-{number}")),
