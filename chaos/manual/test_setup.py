@@ -294,17 +294,22 @@ def wait_for_writes(host):
     run(host, f"[ $(wc -l < acked) -gt {before + 5} ]", poll=True)
 
 
-def test_adoption_and_simultaneous_joins():
-    """The last test, because it takes db1's original data directory."""
-    # Overlayfs cannot rename a directory of the image.
+def refuse_directories_that_cannot_be_renamed():
+    with nothing_changes():
+        run("db1", f"! {INIT}", "…part of an overlayfs image…")
     data = "/var/lib/postgresql" if ENGINE == "postgres" else "/var/lib/mysql"
     run("db1", f"systemctl stop {OLD_UNIT}; mv {data} {data}.copy; mv {data}.copy {data}; systemctl start {OLD_UNIT}")
+    run("db1", "mkdir /srv/bound; mount --bind /srv/bound /srv/bound")
+    with nothing_changes():
+        run("db1", f"! {INIT} --data-dir /srv/bound/db/data", "…is on another volume…")
+
+
+def test_adoption_and_simultaneous_joins():
+    """The last test, because it takes db1's original data directory."""
     if ENGINE == "postgres":
         on_old_server("db1", "CREATE USER app PASSWORD 'old'", "CREATE DATABASE app OWNER app")
-        run(
-            "db1",
-            "echo 'host all all 10.0.0.0/24 scram-sha-256' >> /etc/postgresql/17/main/pg_hba.conf",
-        )
+        on_old_server("db1", "ALTER SYSTEM SET shared_buffers = '64MB'")
+        cache = "SELECT pg_size_bytes(current_setting($$shared_buffers$$)) >> 20"
         blocker = "CREATE UNLOGGED TABLE app.public.blocker AS SELECT 1"
     else:
         on_old_server(
@@ -313,12 +318,15 @@ def test_adoption_and_simultaneous_joins():
             "CREATE DATABASE app",
             "GRANT ALL ON app.* TO app",
         )
+        run("db1", r"printf '[mysqld]\ninnodb-buffer-pool-size=64M\n' > /etc/mysql/conf.d/cache.cnf")
+        cache = "SELECT @@innodb_buffer_pool_size >> 20"
         blocker = "CREATE TABLE blocker (id int) ENGINE=MyISAM"
     old = client("old", PORT).replace("10.0.0.${HOSTNAME#db}", "127.0.0.1")
     run(
         "db1",
         f"{old} 'CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (7); {blocker}'",
     )
+    refuse_directories_that_cannot_be_renamed()
     with nothing_changes():
         run("db1", f"! {INIT}", "…blocker…\n…[SourceNotEligible]")
         run(
@@ -343,3 +351,7 @@ def test_adoption_and_simultaneous_joins():
     for host in HOSTS:
         for port in (PORT, 6001):
             run(host, f"{client('old', port)} 'SELECT id FROM orders'", "7")
+        run(host, f"{client('old', PORT)} '{cache}'", "128")
+    if ENGINE == "postgres":
+        run("db1", "cd /; runuser -u postgres -- psql -h /run/regent/db -Atc 'SELECT user'", "postgres")
+        assert "max_connections" not in run("db1", "regent check --config /etc/regent/regent.yaml")

@@ -87,8 +87,19 @@ pub(crate) fn prepare(plan: &Plan) -> anyhow::Result<()> {
 }
 
 pub(crate) fn start(plan: &Plan) -> anyhow::Result<()> {
+    if plan.overrides_cache {
+        remove_cache_parameter(&config_text::parse(&plan.config)?)?;
+    }
     host::run("systemctl", &["daemon-reload"])?;
     systemctl(&["enable", "--now"], plan)
+}
+
+/// The parameter would take precedence over `database.cache_mb`.
+fn remove_cache_parameter(config: &Config) -> anyhow::Result<()> {
+    let file = config.database.as_ref().and_then(|database| database.server_settings_file.as_ref());
+    let Some(path) = file.filter(|path| is_shareable(path)) else { return Ok(()) };
+    let text = config_text::without(&read(path)?, &["shared_buffers", "innodb_buffer_pool_size"]);
+    write(&File::new(path, Readers::AgentAndArchiver, text))
 }
 
 /// Makes way for a plan with another member ID.

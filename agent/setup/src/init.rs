@@ -100,6 +100,7 @@ fn plan(args: &Args) -> anyhow::Result<Plan> {
     let machine = Machine { address, server: Some(server), cache_mb };
     let mut plan = Plan { disable: instances, adopt: old, ..Plan::new(&template, FIRST, &machine, &[])? };
     plan.files.extend(first_files(settings));
+    plan.overrides_cache = args.options.cache_mb.is_some();
     let _listeners = (apply::preflight(&plan)?, host::listen(address, args.join_port)?);
     plan.adopt.iter().try_for_each(|old| adopt::rehearse(&plan, old, &args.adoption))?;
     Ok(plan)

@@ -117,6 +117,7 @@ async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
             ensure!(stays_inside, "{} sent a file outside {ETC}: check whether that host is compromised", args.service);
             let mut plan = Plan { disable: draft.disable, ..Plan::new(&cluster.config, id, &machine, &members)? };
             plan.files.extend(files);
+            plan.overrides_cache = args.options.cache_mb.is_some();
             return Ok(plan);
         }
         sleep(Duration::from_millis(500)).await;

@@ -38,6 +38,9 @@ pub(crate) struct Plan {
     pub(crate) disable: Vec<Instance>,
     pub(crate) adopt: Option<Instance>,
     pub(crate) units: Vec<String>,
+    /// Whether `--cache-mb` replaces the size that an adopted server brought.
+    #[serde(default)]
+    pub(crate) overrides_cache: bool,
 }
 
 impl File {
@@ -60,7 +63,7 @@ impl Plan {
             units.insert(0, "regent-supervisor".to_owned());
             units.extend(like.backup.is_some().then(|| "regent-archive".to_owned()));
         }
-        Ok(Self { id, config, files, disable: Vec::new(), adopt: None, units })
+        Ok(Self { id, config, files, disable: Vec::new(), adopt: None, units, overrides_cache: false })
     }
 
     pub(crate) fn steps(&self) -> Vec<String> {

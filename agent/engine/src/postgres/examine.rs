@@ -85,7 +85,7 @@ fn judge(facts: &Facts) -> Vec<Finding> {
         about(
             false,
             &facts.without_password,
-            "these roles have no password and cannot log in: members accept only password authentication",
+            "these roles have no password and cannot log in where members require one",
             "ALTER ROLE … PASSWORD",
         ),
         about(

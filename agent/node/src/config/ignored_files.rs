@@ -36,7 +36,9 @@ const NO_MATTER: [&str; 8] = [
 pub fn settings(config: &Config) -> Option<String> {
     let database = config.database.as_ref()?;
     let root = config.supervisor.as_ref().and_then(|supervisor| supervisor.root.clone()).unwrap_or_else(|| "/".into());
-    let given: BTreeSet<String> = database.server_settings.keys().map(|name| plain_name(name)).collect();
+    let mut given: BTreeSet<String> = database.server_settings.keys().map(|name| plain_name(name)).collect();
+    // An adoption has moved most of PostgreSQL's parameters there.
+    given.extend(names(config.engine, &fs::read_to_string(database.data_dir.join("postgresql.conf")).unwrap_or_default()));
     let places: &[&str] = if config.engine == EngineKind::Postgres { &POSTGRES } else { &FAMILY };
     let found: Vec<String> = places
         .iter()

@@ -26,7 +26,8 @@ pub(super) struct ClientAuthFiles {
 const SECRETS: [&str; 2] = ["ldapbindpasswd", "radiussecrets"];
 const IN_A_SECRET: &str =
     "put your rules into a Secret under the key pg_hba.conf, and name it in the annotation regent.dev/client-rules-secret";
-const BY_PASSWORD: &str = "host all all all md5";
+/// Distributions give `postgres` no password, so it needs its `peer` rule.
+const DEFAULT_RULES: &str = "host all all all md5\nlocal all postgres peer\nlocal all all md5";
 const HEAD: &str = "# Written by `regent adopt`: the old server's rules for clients. The same on all members.\n";
 
 /// What becomes of `old`: rules that say more than that people have passwords.
@@ -39,7 +40,7 @@ pub(super) fn take(
     let (mut doors, findings) = inherited(config, database, old, is_pod);
     // A member lets no client in while a file that the settings name is missing.
     let defaults =
-        [(&database.client_rules_file, &mut doors.rules, BY_PASSWORD), (&database.client_maps_file, &mut doors.maps, "")];
+        [(&database.client_rules_file, &mut doors.rules, DEFAULT_RULES), (&database.client_maps_file, &mut doors.maps, "")];
     for (file, text, default) in defaults {
         if !is_pod && file.as_ref().is_some_and(|file| !file.exists()) {
             text.get_or_insert_with(|| format!("{HEAD}{default}\n"));
