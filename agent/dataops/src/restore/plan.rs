@@ -40,10 +40,10 @@ impl RestorePlan {
     ) -> anyhow::Result<Self> {
         let foundings = store.foundings(cluster).await?;
         if foundings.is_empty() {
-            bail!(
-                Reason::NoBaseBackup
-                    .tag(format!("{} has no backups of a cluster '{cluster}': select another with --from", store.url()))
-            );
+            bail!(Reason::NoBaseBackup.tag(format!(
+                "{} has no backups of a cluster '{cluster}': check the URL and the name (--from in a restore)",
+                store.url()
+            )));
         }
         let (mut meant, others): (Vec<Founding>, Vec<Founding>) =
             foundings.into_iter().partition(|founding| whose.may_be(&founding.id));

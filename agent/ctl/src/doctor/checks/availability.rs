@@ -111,7 +111,7 @@ pub(super) fn member(facts: &Facts, member: &MemberView) -> Verdicts {
     } else if !own.why_not.is_empty() {
         failed(&own.why_not, remedy_for(&own.why_not, LOOK_UP))
     } else if !is_working(own) {
-        failed(state, "Wait if it is starting or recloning. Otherwise read `journalctl -u regent-supervisor`.")
+        failed(state, "Wait if it is starting or recloning. Otherwise read `journalctl -u regent-supervisor` or `kubectl logs`.")
     } else if !member.standing.is_empty() {
         warning(format!("a membership change is unfinished: {}", member.standing), "Follow it with `regentctl member list`.")
     } else if let Some(lag_ms) = own.lag_ms.filter(|ms| *ms > LAG_MAX_MS) {

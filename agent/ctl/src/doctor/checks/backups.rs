@@ -14,7 +14,8 @@ const SILENT_MS: u64 = 60_000;
 const STOPPED_MS: u64 = 3_600_000 + BEHIND_MAX_MS;
 const START: &str =
     "Give every database member the same `backup` section, and start `regent-archive`: see docs/backup/backups.md.";
-const READ_LOG: &str = "Check `backup.store` and its credentials, and read the archiver's log (`journalctl -u regent-archive`).";
+const READ_LOG: &str = "Check `backup.store` and its credentials, and read the archiver's log (`journalctl -u regent-archive`, \
+                        or `kubectl logs -c regent-archive`).";
 const BACK_UP: &str = "Run `regentctl backup now`, and read the archiver's log for the cause.";
 
 pub(super) fn repository(facts: &Facts, view: &ClusterView) -> Verdicts {
