@@ -88,6 +88,11 @@ rows:
     needs: [root]
     seconds: 270
     run: chaos/manual/fresh.sh $ENGINE test_packages.py
+  - name: packages/rpm
+    engines: [postgres]
+    needs: [root]
+    seconds: 180
+    run: chaos/manual/fresh.sh $ENGINE test_rpm.py
   - name: packages/lint
     engines: [postgres]
     needs: [root]
@@ -216,6 +221,10 @@ rows:
     needs: [root]
     seconds: 200
     run: chaos/data/run.sh $ENGINE test_incremental.py
+  - name: data/s3
+    needs: [root, micromamba]
+    seconds: 150
+    run: chaos/archive-s3.sh chaos/data/run.sh $ENGINE test_s3.py
   - name: data/backup-bench
     needs: [root]
     seconds: 180

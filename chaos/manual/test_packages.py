@@ -53,8 +53,8 @@ def epoch_and_servers():
     return get("cluster")["epoch"], at_once(f"pgrep --oldest --exact {SERVER}")
 
 
-def create_cluster():
-    at_once(INSTALL)
+def create_cluster(install=INSTALL):
+    at_once(install)
     join = next(line for line in run("db1", INIT).splitlines() if line.startswith("regent join "))
     at_once(join, HOSTS[1:])
     sql(Writer.TABLE)
@@ -86,13 +86,13 @@ def check_doctor():
     assert set(re.findall(r"WARNING +(\w+)", report)) <= {"disks"}
 
 
-def deliver_newer_package(directory):
+def deliver_newer_package(directory, kind="deb"):
     later = {"SOURCE_DATE_EPOCH": str(int(time.time()))}
     dist = CHAOS.parent / "packaging/dist.sh"
-    commands.run(dist, "--programs", os.environ["PROGRAMS"], "--out", directory, "--fast", "deb", env=later)
-    (package,) = directory.glob("*.deb")
+    commands.run(dist, "--programs", os.environ["PROGRAMS"], "--out", directory, "--fast", kind, env=later)
+    (package,) = directory.glob(f"*.{kind}")
     for host in HOSTS:
-        shutil.copy(package, f"/proc/{init_pid(host)}/root/root/regent.deb")
+        shutil.copy(package, f"/proc/{init_pid(host)}/root/root/regent.{kind}")
     package.unlink()
 
 
