@@ -91,3 +91,12 @@ def test_a_database_that_is_recreated_during_a_clone_reaches_the_replica():
         cluster.wait_healthy()
         assert replica.admin().sql("SELECT n FROM twice.t") == "7"
         assert "twice was dropped and created again" in (cluster.first.home / "log").read_text()
+
+
+def test_the_only_member_shuts_down_cleanly():
+    with Cluster() as cluster:
+        cluster.start().db.sql("CREATE TABLE kept AS SELECT 7 AS n")
+        cluster.stop()
+        log = (cluster.first.home / "log").read_text().rpartition("Shutdown requested")[2]
+        assert ("database system is shut down" if POSTGRES else "Shutdown complete") in log and "Killing" not in log
+        assert cluster.start().db.sql("SELECT n FROM kept") == "7"

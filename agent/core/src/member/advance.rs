@@ -126,6 +126,12 @@ impl Member {
             {
                 self.out.push_back(Output::Done);
             }
+            // Other primaries are killed, because a clean shutdown would release commits that wait for a replica.
+            &Server::Up(What::Serving(epoch)) if alone && self.commits_wait_for_nobody() && self.op.is_none() => {
+                self.server = Server::Up(What::Demoting(epoch));
+                self.announce(epoch, false);
+                self.start_op(now, Op::Stop);
+            }
             Server::Up(What::Serving(_) | What::Promoting(_) | What::Demoting(_)) if waited && self.op.is_none() => {
                 self.start_op(now, Op::SoftFence);
             }

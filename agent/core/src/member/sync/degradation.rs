@@ -23,6 +23,10 @@ impl Member {
         live as u64 >= u64::from(acks)
     }
 
+    pub(in crate::member) fn commits_wait_for_nobody(&self) -> bool {
+        self.sync.running.is_none() && self.sync.rule.unwrap_or(self.state.sync.required_acks) == 0
+    }
+
     /// What a replica cannot apply it acknowledges all the same, and no failover can count on it. It is copied anew once it has left
     /// the set; here nobody could go on without it, and nobody comes.
     fn depends_on_parted(&self, now: Clocks, set: &BTreeSet<MemberId>, acks: u32) -> bool {
