@@ -29,6 +29,7 @@ pub(super) async fn examine(kind: EngineKind, access: &Access) -> Result<Examine
 fn conclude(kind: EngineKind, facts: &Facts) -> Examined {
     let settings = Settings::of(kind, facts);
     let mut findings = judge(kind, facts);
+    findings.extend(unresolved_accounts(facts, &settings));
     findings.extend(Finding::about(
         false,
         &settings.fleeting,
@@ -169,6 +170,23 @@ pub(super) fn domains(facts: &Facts) -> Option<Finding> {
     Finding::about(true, &others, "its GTID history has domains other than 0", remedy)
 }
 
+/// Accounts that match a TCP client only on a server that resolves host names.
+fn unresolved_accounts(facts: &Facts, settings: &Settings) -> Option<Finding> {
+    if facts.is_on("skip_name_resolve") || settings.come.contains_key("skip_name_resolve") {
+        return None;
+    }
+    let is_system =
+        |user: &str| user.starts_with("mysql.") || ["root", "mysql", "mariadb.sys", "debian-sys-maint"].contains(&user);
+    let named =
+        facts.logins.iter().filter(|login| login.has_named_host() || login.host == "localhost" && !is_system(&login.user));
+    Finding::about(
+        false,
+        &named.map(|login| format!("{}@{}", login.user, login.host)).collect::<Vec<_>>(),
+        "these accounts can no longer log in over TCP, because members resolve no host names",
+        "give them an IP address or pattern with RENAME USER",
+    )
+}
+
 pub(super) fn names_of_ours(facts: &Facts) -> Option<Finding> {
     let databases = facts.databases.iter().filter(|name| name.eq_ignore_ascii_case(OURS)).map(|name| format!("database {name}"));
     let logins = facts.logins.iter().filter(|login| login.user.starts_with(OURS));
@@ -274,6 +292,16 @@ mod tests {
         let login = Login { user: "app".to_owned(), host: "%".to_owned(), ..Login::default() };
         let facts = Facts { databases: names(&["shop"]), logins: vec![login], ..Facts::default() };
         assert!(refused(EngineKind::Mysql, &facts).is_empty() && refused(EngineKind::Mariadb, &facts).is_empty());
+    }
+
+    #[test]
+    fn accounts_that_need_name_resolution_are_reported() {
+        let login = |(user, host): (&str, &str)| Login { user: user.to_owned(), host: host.to_owned(), ..Login::default() };
+        let logins = [("root", "localhost"), ("app", "%"), ("cron", "localhost"), ("web", "web1")].map(login).into();
+        let facts = Facts { logins, ..Facts::default() };
+        let reported = |kind| unresolved_accounts(&facts, &Settings::of(kind, &facts));
+        assert!(reported(EngineKind::Mariadb).unwrap().what.ends_with(": cron@localhost, web@web1"));
+        assert!(reported(EngineKind::Mysql).is_none(), "MySQL keeps resolving names for web1");
     }
 
     #[test]
