@@ -132,7 +132,7 @@ pub(crate) fn opens(start: &[u8], key: Option<&Key>) -> Result<(), String> {
 
 fn unseal(sealed: &[u8], key: Option<&Key>) -> Result<impl Read, String> {
     let Some(key) = key.filter(|key| key.opens()) else {
-        return Err(Reason::BackupKeyInvalid.tag("it is encrypted: specify the secret key file (`key_file`)"));
+        return Err(Reason::BackupKeyInvalid.tag("it is encrypted: specify the secret key file (`key_file` or --key)"));
     };
     let decryptor = age::Decryptor::new_buffered(sealed).map_err(|error| format!("it is damaged ({error})"))?;
     let identities = key.identities.iter().map(|identity| identity.as_ref() as &dyn age::Identity);

@@ -134,7 +134,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
                 }
                 Err(error) => {
                     let Some(home) = &home else { return Err(error) };
-                    status::complain(home, &format!("{error:#}")).await;
+                    tracing::error!("{error:#}");
+                    status::record_failure(home, &format!("{error:#}")).await;
                     tokio::select! {
                         () = tokio::time::sleep(UNUSABLE) => {}
                         () = end.comes() => return Ok(()),
@@ -205,7 +206,12 @@ impl Archive {
             .clone();
         let log = if config.engine == EngineKind::Postgres { data.join("pg_wal") } else { data.clone() };
         let changed = last_change(&backup);
-        let store = Store::open(&backup.settings())?;
+        let store = Store::open(&backup.settings());
+        if let Err(error) = &store {
+            // Otherwise an archiver that cannot start would look like none at all.
+            status::record_failure(config.exchange(), &error.to_string()).await;
+        }
+        let store = store?;
         Ok(Self {
             _alone: alone(config.exchange()).await?,
             agent: Agent::new(config.listen.host, config.listen.api)?,

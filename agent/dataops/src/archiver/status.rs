@@ -60,8 +60,7 @@ struct RepositoryState {
 }
 
 /// Tells why backups cannot even begin.
-pub(super) async fn complain(directory: &Path, why: &str) {
-    tracing::error!("{why}");
+pub(super) async fn record_failure(directory: &Path, why: &str) {
     // As if it were the primary's: figures and alerts must show it, and the next primary may be this one.
     let known = backup_status::read(directory).unwrap_or_default();
     let (stored, stored_ms, log_room) = (known.stored, known.stored_ms, known.log_room);
