@@ -442,11 +442,6 @@ fn check(path: &std::path::Path) -> anyhow::Result<()> {
     if config.engine != regent_core::EngineKind::Postgres && config.database.as_ref().filter(open).is_some() {
         println!("`root` may log in from any host, as in the official images: `root_host: localhost` restricts it to this host");
     }
-    // Only a warning, because `members` lacks those that joined later.
-    let is_listed = |name: &str| name == config.member.name || config.members.iter().any(|member| member.name == name);
-    if let Some(host) = config.backup.as_ref().and_then(|backup| backup.member.as_deref()).filter(|host| !is_listed(host)) {
-        println!("backup.member: {host} is not in `members`; check the name with `regentctl member list`");
-    }
     let overruled = adopt::overruled(&config);
     if !overruled.is_empty() {
         println!("Regent overrides these parameters of the adopted server: {}", overruled.join(", "));

@@ -112,7 +112,8 @@ pub(super) fn member(facts: &Facts, member: &MemberView) -> Verdicts {
         failed(&own.why_not, remedy_for(&own.why_not, LOOK_UP))
     } else if !is_working(own) {
         failed(state, "Wait if it is starting or recloning. Otherwise read `journalctl -u regent-supervisor` or `kubectl logs`.")
-    } else if !member.standing.is_empty() {
+    } else if !member.standing.is_empty() && (member.standing != "learner" || facts.members().count() > 2) {
+        // The second of two members stays a learner.
         warning(format!("a membership change is unfinished: {}", member.standing), "Follow it with `regentctl member list`.")
     } else if let Some(lag_ms) = own.lag_ms.filter(|ms| *ms > LAG_MAX_MS) {
         warning(format!("replication lag is {}", span(lag_ms)), "Look for a slow disk or a long transaction on this replica.")
