@@ -84,6 +84,10 @@ rows:
     needs: [root]
     seconds: 270
     run: chaos/manual/fresh.sh $ENGINE test_setup.py -k 'backups or witness or adoption'
+  - name: setup/restore
+    needs: [root]
+    seconds: 240
+    run: chaos/manual/fresh.sh $ENGINE test_setup.py -k restores
   - name: packages/install
     needs: [root]
     seconds: 270

@@ -219,11 +219,48 @@ def test_interrupted_commands_resume():
     run("db2", f"test -d /srv/volume/data; {client('edited')} 'SELECT 1'")
 
 
+def start_backups():
+    store = 'store: "file:///var/backups/regent", options_file: /etc/regent/s3'
+    run("db1", f"echo 'exchange: /var/lib/regent/exchange\nbackup: {{ {store} }}' >> /etc/regent/regent.yaml")
+    run("db1", "install -d -g regent-archive -m 2770 /var/lib/regent/exchange; install -m 640 /dev/null /etc/regent/s3")
+    run("db1", "systemctl kill -s KILL regent-agent; systemctl start regent-archive")
+    run("db1", "! regentctl doctor", "…FAILED…backups…Permission denied…", poll=True)
+    run("db1", "chgrp regent-archive /etc/regent/s3")
+
+
+def test_restores_after_the_first_host_is_lost():
+    token = as_json("db1", INIT)["token"]
+    start_backups()
+    run("db2", f"{JOIN} {SERVICE} --token {token}")
+    run("db3", f"regent join {SERVICE} --token {token} --witness")
+    run("db1", "regentctl backup status", "backups: restorable up to …", poll=True)
+    sql = client(run("db1", "cat /etc/regent/app"))
+    run("db1", f"{sql} 'CREATE TABLE orders AS SELECT 7 AS id'")
+    at = "--at " + run("db1", "sleep 2; date -u +%FT%TZ; sleep 1")
+    run("db1", f"{sql} 'UPDATE orders SET id = 8'")
+    run("db1", "systemctl stop 'regent-*'")
+    # The next Raft leader has never heard from m1.
+    for host in HOSTS[1:]:
+        run(host, "systemctl kill -s KILL regent-agent")
+    run("db2", f"{sql} 'UPDATE orders SET id = 9' && regentctl restore {at} --dry-run", poll=True)
+    run("db2", f"regentctl restore {at} --yes")
+    run("db3", f"{sql} 'SELECT id FROM orders'", "7", poll=True)
+    run("db2", f"regentctl restore --done --yes; {sql} 'UPDATE orders SET id = 10'")
+
+    restore = "regent restore --config /etc/regent/regent.yaml"
+    refused("db3", f"{restore} --follow", "Regent still runs on m3")
+    for restored, witness, row in ((f"{at} --in-place", "--follow", "7"), ("--undo", "--undo", "10")):
+        for host in ("db3", "db2"):
+            run(host, "systemctl stop 'regent-*'; sed -i '/- { id: 1,/d' /etc/regent/regent.yaml")
+        run("db2", f"{restore} {restored}")
+        run("db3", f"{restore} {witness}; systemctl start regent-agent")
+        run("db2", "systemctl start regent-supervisor regent-agent")
+        run("db3", f"{sql} 'SELECT id FROM orders'", row, poll=True)
+
+
 def test_a_new_member_inherits_backups():
     token = as_json("db1", INIT)["token"]
-    section = 'exchange: /var/lib/regent/exchange\nbackup: { store: "file:///var/backups/regent" }'
-    run("db1", f"echo '{section}' >> /etc/regent/regent.yaml; install -d -g regent-archive -m 2770 /var/lib/regent/exchange")
-    run("db1", "systemctl kill -s KILL regent-agent; systemctl start regent-archive")
+    start_backups()
     run("db2", f"{JOIN} {SERVICE} --token {token}")
     run("db1", "regentctl switchover --to m2 --yes")
     run("db2", "systemctl is-active regent-archive; regentctl backup status", "backups: restorable up to …", poll=True)
@@ -355,3 +392,6 @@ def test_adoption_and_simultaneous_joins():
     if ENGINE == "postgres":
         run("db1", "cd /; runuser -u postgres -- psql -h /run/regent/db -Atc 'SELECT user'", "postgres")
         assert "max_connections" not in run("db1", "regent check --config /etc/regent/regent.yaml")
+    else:
+        plain = "--skip-ssl" if ENGINE == "mariadb" else ""
+        run("db1", f"{ENGINE} -S /run/regent/db/{ENGINE}.sock {plain} -Ne 'SELECT user()'", "root@localhost")

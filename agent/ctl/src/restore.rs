@@ -133,7 +133,7 @@ async fn done(client: &Client, view: &ClusterView, wish: &Restore, output: Outpu
     confirm(wish.yes, &format!("Delete the replaced data on {} and the other members?", first.name))?;
     for member in &view.members {
         let there = client.to(&[&member.api_address]);
-        if there.get::<BackupStatus>("/backups").await.is_ok_and(|status| status.kept) {
+        if has_rollback_data(&there).await {
             let answer = there.change(Method::POST, "/restore", &json!(requests::Restore::from(RestoreWish::Done))).await?;
             crate::print(output, &answer, || format!("{}: {}", member.name, words(&answer)))?;
         }
@@ -144,11 +144,18 @@ async fn done(client: &Client, view: &ClusterView, wish: &Restore, output: Outpu
 /// The first member that keeps data of before a restore.
 async fn keeps<'v>(client: &Client, view: &'v ClusterView) -> Option<&'v MemberView> {
     for member in &view.members {
-        if client.to(&[&member.api_address]).get::<BackupStatus>("/backups").await.is_ok_and(|status| status.kept) {
+        if has_rollback_data(&client.to(&[&member.api_address])).await {
             return Some(member);
         }
     }
     None
+}
+
+async fn has_rollback_data(member: &Client) -> bool {
+    let Ok(backups) = member.get::<BackupStatus>("/backups").await else { return false };
+    // The archiver's report may be older than a restore that has just ended.
+    backups.kept
+        || member.get::<RestoreStatus>("/restore").await.is_ok_and(|last| last.kept && last.over && last.error.is_empty())
 }
 
 pub(crate) fn words(value: &Value) -> String {

@@ -184,6 +184,7 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
     let others = if args.in_place { "after `regent restore --follow` there" } else { "with empty data directories" };
     if !args.founds {
         println!("Start Regent on this member now, then on the others, {others}: they clone the data.");
+        println!("The cluster waits for all of its `members`. Remove a lost one from that list on each host first.");
     }
     Ok(())
 }

@@ -9,6 +9,7 @@
 //! stopped first, and each member sets its old directories aside.
 
 mod homes;
+mod witness;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -44,6 +45,9 @@ pub(crate) struct RollbackData {
 /// # Errors
 /// Regent runs here, or there is nothing of that kind to do.
 pub(super) async fn run(config: &Config, me: MemberId, wish: &TargetArgs) -> anyhow::Result<()> {
+    if config.witness {
+        return witness::run(config, wish).await;
+    }
     let aside = RollbackData::paths(config)?;
     if wish.done {
         aside.remove()?;
@@ -97,7 +101,7 @@ impl RollbackData {
         let database = config
             .database
             .as_ref()
-            .with_context(|| Reason::WrongMember.tag("a witness has no database: stop it, and empty its `directory`"))?;
+            .with_context(|| Reason::WrongMember.tag("a witness has no database: run this on a database member"))?;
         Ok(Self { data: database.data_dir.clone(), directory: config.directory.clone(), homes: Homes::of(config)? })
     }
 
@@ -110,10 +114,7 @@ impl RollbackData {
         // One that was interrupted goes on.
         let begun = aside.unfinished().exists();
         if let Some(kept) = aside.kept().into_iter().find(|kept| !begun && kept.exists()) {
-            bail!(Reason::OperationPending.tag(format!(
-                "{} is kept from an earlier restore: confirm it with --done, or roll it back with --undo",
-                kept.display()
-            )));
+            bail!(earlier_restore(&kept));
         }
         Ok(aside)
     }
@@ -186,6 +187,11 @@ impl RollbackData {
         self.homes.remove_kept()?;
         gone.iter().try_for_each(|gone| remove(gone))
     }
+}
+
+fn earlier_restore(kept: &Path) -> String {
+    let remedy = "confirm it with --done, or roll it back with --undo";
+    Reason::OperationPending.tag(format!("{} is kept from an earlier restore: {remedy}", kept.display()))
 }
 
 /// Done, too, where there is none.

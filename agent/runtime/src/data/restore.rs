@@ -185,7 +185,9 @@ fn see_able(shared: &Shared, cluster: &ClusterView, wish: &RestoreWish) -> Resul
     if !shared.takes_in.load(Ordering::Relaxed) {
         return refuse("the supervisor of this member is older than its agent: restart it first (on Kubernetes: delete the pod)");
     }
-    upgrade::see_known(&cluster.members, false)?;
+    // A lost host must not block a restore. `become_primary` checks again, and first waits for those that are merely late.
+    let heard: Vec<_> = cluster.members.iter().filter(|member| member.age_ms.is_some()).cloned().collect();
+    upgrade::see_known(&heard, false)?;
     restore::obstacle(&state(shared), shared.me, wish).map_or(Ok(()), refuse)
 }
 

@@ -102,6 +102,10 @@ impl Runtime {
             members.insert(*id, view);
         }
         let mut status = match leader {
+            None if state.created.is_none() && self.config.is_first() => {
+                let names: Vec<&str> = self.config.members.iter().map(|member| member.name.as_str()).collect();
+                format!("no Raft leader: a bootstrap waits for all of `members` ({})", names.join(", "))
+            }
             None => "no Raft leader: no majority of the agents is connected".to_owned(),
             Some(leader) => format!("no status from the Raft leader {leader} yet"),
         };
