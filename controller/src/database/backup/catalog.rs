@@ -14,8 +14,6 @@ use crate::database::plan::{Finding, Step, copies_of, server};
 use crate::database::template::{MAKER, owner};
 use crate::names;
 
-/// Clocks of members and of the API server may differ by this.
-const SKEW: SignedDuration = SignedDuration::from_secs(60);
 /// An archive process that has told nothing for so long does not run.
 const SILENT: SignedDuration = SignedDuration::from_secs(120);
 /// A member that has not begun after this long, and does nothing, has failed.
@@ -75,7 +73,10 @@ fn wanted(
         return waits("this database has no backup repository: set `backup: {store: …}` in the Database");
     }
     if let Ok(asked) = state.asked.parse::<Timestamp>() {
-        let fits = |base: &&BaseStatus| instant(base.at_ms) + SKEW >= asked;
+        // An earlier base backup would lack commits. A repeated request still counts from the object's creation, which is in
+        // whole seconds, so that it succeeds on a primary with a slow clock.
+        let since = record.creation_timestamp().map_or(asked, |created| asked.min(created.0 + SignedDuration::from_secs(1)));
+        let fits = |base: &&BaseStatus| instant(base.at_ms) >= since;
         if let Some(place) = free.iter().position(fits) {
             let base = free.remove(place);
             return note(record, BackupState { asked: state.asked, ..state_of(base) });

@@ -90,6 +90,8 @@ fn who_asks_for_a_backup_gets_the_next_one_that_is_made() {
     let old = record("shop-a", Some(state_of(&base("A", 7200))));
     let waits = steps(&database(), &seen(vec![base("A", 7200)], vec![making.clone(), old.clone()]), now());
     assert_eq!(waits, [], "the one that was there is not meant");
+    let earlier = steps(&database(), &seen(vec![base("C", 64)], vec![making.clone()]), now());
+    assert_eq!(words(&earlier), ["apply shop-c", "shop-c is Ready C"], "it ended just before the request, and is listed late");
     let made = steps(&database(), &seen(vec![base("A", 7200), base("B", 10)], vec![making, old]), now());
     assert_eq!(words(&made), ["before-the-upgrade is Ready B"]);
     let mut without = database();
