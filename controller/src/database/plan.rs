@@ -453,7 +453,7 @@ fn settled(database: &Database, seen: &ObservedState, steps: &[Step], now: &str)
                 return Err(("WaitsForCopies", words));
             }
             let going = || match set.partition {
-                0 => "pods are being started or replaced, one at a time".to_owned(),
+                0 => "pods are being started or replaced one at a time, or a node is down".to_owned(),
                 first => format!(
                     "pod {0}-{first} was updated first, and the others wait until it has caught up: see kubectl logs \
                      {0}-{first} -c regent-agent",

@@ -115,7 +115,7 @@ fn answer(database: &Database, seen: &ObservedState) -> (Vec<Step>, Option<Broug
         });
     };
     let over = to == RestoreWish::Done;
-    let noted = noted(first, if over { "deleting the pre-restore data" } else { "starting" }, over);
+    let noted = noted(first, if over { "deleting the pre-restore data was requested" } else { "starting" }, over);
     (by.into_iter().map(|pod| Step::BringBack { pod, to: to.clone() }).collect(), noted)
 }
 
