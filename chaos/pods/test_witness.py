@@ -74,12 +74,15 @@ def test_life_cycle():
     target = recovery_target()
     shop.sql("DROP TABLE orders")
     shop.wait_until_archived(target)
-    shop.change(restoreTo=target)
+    with node_lost(pod_of("replica")):
+        wait_for_answer("2", lambda: PROD.field("pdb/shop-regent", ".status.currentHealthy"))
+        shop.change(restoreTo=target)
+        shop.wait_for_status(300, restore_says="^the database now has")
     shop.wait_until_ready()
     shop.wait_for_orders(1)
     shop.change(restoreTo="done")
     shop.wait_until_ready()
-    step("restored in place")
+    step("restored in place while a node was lost")
 
     shop.change(running=False)
     wait_for("the stop", lambda: not shop.pods(), pause=1)

@@ -3,7 +3,10 @@
 use std::future::Future;
 use std::time::Duration;
 
-use kube::{Client, Config};
+use k8s_openapi::NamespaceResourceScope;
+use kube::api::ListParams;
+use kube::{Api, Client, Config, Resource};
+use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 /// Limit of one call.
@@ -44,6 +47,17 @@ pub async fn call<T>(what: impl Into<String>, doing: impl Future<Output = kube::
         Ok(Err(source)) => Err(ApiError::Kube { what: what.into(), source: Box::new(source) }),
         Err(_) => Err(ApiError::Timeout(what.into())),
     }
+}
+
+/// Reads one object by a list, which needs no permission beyond those of a watch.
+pub(crate) async fn find<K>(client: &Client, namespace: &str, name: &str) -> Result<Option<K>, ApiError>
+where
+    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + DeserializeOwned + std::fmt::Debug,
+{
+    let api: Api<K> = Api::namespaced(client.clone(), namespace);
+    let one = ListParams::default().fields(&format!("metadata.name={name}"));
+    let found = call(format!("find {} {namespace}/{name}", K::kind(&())), api.list(&one)).await?;
+    Ok(found.items.into_iter().next())
 }
 
 // === impl ApiError ===

@@ -19,7 +19,7 @@ use super::observe::{Looker, Reach};
 use super::passwords::is_shared;
 use super::plan::{Plan, SOON, Step, plan};
 use super::{readiness, switchover};
-use crate::client::{ApiError, call};
+use crate::client::{ApiError, call, find};
 use crate::cluster::agents::AgentError;
 use crate::cluster::api::Objects;
 use crate::cluster::objects::Kind;
@@ -115,6 +115,7 @@ pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Re
             Step::Save { backup, .. } => {
                 let state = BackupState { state: "Waiting".to_owned(), says: error.to_string(), ..BackupState::default() };
                 hands.note(&backup, &state).await?;
+                plan.again = plan.again.min(SOON);
             }
             // A volume that cannot grow is no reason to leave the others. The StatefulSet comes last, and would say that all is made.
             Step::Apply(_) | Step::Make(_) | Step::Publish(_) | Step::Delete(..) => {
@@ -283,7 +284,10 @@ impl StepContext<'_> {
     }
 
     async fn note(&self, backup: &str, state: &BackupState) -> Result<(), ApiError> {
-        let conditions = readiness::of_backup(state, &Timestamp::now().to_string());
+        // With new transition times, a repeated status would trigger reconciliations in a loop.
+        let stored = find::<Backup>(self.client, self.namespace, backup).await?.and_then(|backup| backup.status);
+        let conditions = stored.filter(|stored| !stored.state.is_empty()).unwrap_or_default().conditions;
+        let conditions = readiness::of_backup(&BackupState { conditions, ..state.clone() }, &Timestamp::now().to_string());
         let status = json!({ "status": BackupState { conditions, ..state.clone() } });
         let (params, wanted) = (PatchParams::default(), Patch::Merge(&status));
         let what = format!("write the status of Backup {backup}");

@@ -30,7 +30,7 @@ use super::restore;
 use super::restore::from_snapshot;
 use super::restore::origin::{Found, copy, found};
 use super::template::MAKER;
-use crate::client::{ApiError, call};
+use crate::client::{ApiError, call, find};
 use crate::cluster::secrets::password;
 use crate::names::{self, ClusterName};
 
@@ -195,7 +195,7 @@ impl<'a> Looker<'a> {
         let source = spec.from.as_ref().and_then(|from| from.claim.as_ref().or_else(|| place?.claim.as_ref()));
         let own = self.database.saves().and_then(|backup| backup.claim.as_ref());
         for name in own.into_iter().chain(source).filter(|_| spec.running) {
-            if let Some(why) = obstacle(name, self.find(&self.namespace, name).await?.as_ref(), spec.members) {
+            if let Some(why) = obstacle(name, find(self.client, &self.namespace, name).await?.as_ref(), spec.members) {
                 return Ok(Some(why));
             }
         }
@@ -254,8 +254,8 @@ impl<'a> Looker<'a> {
         backups: &[Backup],
     ) -> Result<Result<Found, String>, ApiError> {
         let name = backup.map(|backup| &backup.spec.database).or(from.database.as_ref()).cloned().unwrap_or_default();
-        let Some(other) = self.find::<Database>(namespace, &name).await? else {
-            let words = "if only its backups remain, set `from: {store: …}`";
+        let Some(other) = find::<Database>(self.client, namespace, &name).await? else {
+            let words = "recreate this Database with the right name, or with `from: {store: …}` if only backups remain";
             return Ok(Err(format!("there is no Database {name} in the namespace {namespace}: {words}")));
         };
         let mut found = match found(self.database, from, &other, backup, backups) {
@@ -280,17 +280,6 @@ impl<'a> Looker<'a> {
             *theirs = own;
         }
         Ok(Ok(found))
-    }
-
-    /// By a list of one: that needs no other right than to watch them.
-    async fn find<K>(&self, namespace: &str, name: &str) -> Result<Option<K>, ApiError>
-    where
-        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + DeserializeOwned + std::fmt::Debug,
-    {
-        let (api, one): (Api<K>, _) =
-            (Api::namespaced(self.client.clone(), namespace), ListParams::default().fields(&format!("metadata.name={name}")));
-        let found = call(format!("find {} {namespace}/{name}", K::kind(&())), api.list(&one)).await?;
-        Ok(found.items.into_iter().next())
     }
 
     /// Why there are fewer pods than there shall be: only events tell. Nothing depends on them.

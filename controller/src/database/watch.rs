@@ -18,7 +18,7 @@ use super::defaults::Defaults;
 use super::kind::Database;
 use super::metrics::Figures;
 use super::template::MAKER;
-use crate::client::Clients;
+use crate::client::{Clients, find};
 use crate::health::Pulse;
 use crate::names;
 
@@ -76,10 +76,12 @@ async fn within(watching: Client, namespace: Option<&String>, eyes: Arc<Reconcil
 async fn look(database: Arc<Database>, eyes: Arc<ReconcileContext>) -> Result<Action, LookError> {
     eyes.pulse.beat();
     eyes.figures.note(&database);
+    // The cache may lack the last status that was written, and a plan from it would erase the ID of a restore.
+    let current = find::<Database>(&eyes.client, &database.namespace().unwrap_or_default(), &database.name_any()).await?;
     // Its objects go with it.
-    if database.metadata.deletion_timestamp.is_some() {
+    let Some(database) = current.filter(|database| database.metadata.deletion_timestamp.is_none()) else {
         return Ok(Action::await_change());
-    }
+    };
     see_to(&eyes.client, &eyes.defaults.complete(&database), eyes.agent_port).await.map(Action::requeue)
 }
 

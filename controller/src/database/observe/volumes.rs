@@ -6,7 +6,7 @@ use kube::ResourceExt;
 use kube::api::{DynamicObject, ListParams};
 
 use super::Looker;
-use crate::client::{ApiError, call};
+use crate::client::{ApiError, call, find};
 use crate::cluster::api::Objects;
 use crate::cluster::objects::Kind;
 use crate::database::backup::identity::first_uid;
@@ -100,7 +100,7 @@ impl Looker<'_> {
         }
         let seen = self.taken(namespace, backup).await?;
         // It may be gone, and the snapshot outlives it.
-        let other = self.find::<Database>(namespace, &backup.spec.database).await?;
+        let other = find::<Database>(self.client, namespace, &backup.spec.database).await?;
         let found = from_snapshot::found(self.database, from, backup, seen.as_ref().map(|(taken, _)| taken), other.as_ref());
         let (mut found, theirs) = match found {
             Ok(found) => (found, seen.map(|(_, theirs)| theirs)),
