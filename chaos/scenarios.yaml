@@ -223,7 +223,7 @@ rows:
     run: chaos/data/run.sh $ENGINE test_partial.py
   - name: data/incremental
     needs: [root]
-    seconds: 200
+    seconds: 270
     run: chaos/data/run.sh $ENGINE test_incremental.py
   - name: data/s3
     needs: [root, micromamba]

@@ -40,3 +40,20 @@ def test_a_chain_restores_each_point_and_ends_where_it_is_damaged():
         assert full.name in error_of(lambda: cluster.first.regent("restore", "--drill"))
         assert back_up(cluster).name.endswith("-full")
         assert back_up(cluster, "--full").name.endswith("-full")
+
+
+def test_the_listing_notices_a_verification_that_follows_the_upload():
+    with Cluster() as cluster:
+
+        def verified():
+            return [base["verified"] for base in json.loads(cluster.ctl("backup", "list", "-o", "json"))["bases"]]
+
+        cluster.config["backup"]["drill_at"] = "off"
+        cluster.start()
+        wait_for("a verified backup", lambda: verified() == [True])
+        (record,) = cluster.store.glob("*/*/base/*/verified.json")
+        hidden = record.rename(cluster.home / "verified.json")
+        cluster.restart()
+        wait_for("an unverified backup", lambda: verified() == [False])
+        hidden.rename(record)
+        wait_for("the verification", lambda: verified() == [True], 90)

@@ -21,7 +21,7 @@ use tokio::task::spawn_blocking;
 
 use crate::catalogue::{Base, Catalogue};
 use crate::error::Error;
-use crate::layout::{BaseId, Began, Founding, Reign, name};
+use crate::layout::{BaseId, Began, Founding, Reign, Verified, name};
 use crate::paged::chain::restorable;
 use crate::store::Store;
 
@@ -113,11 +113,20 @@ impl Place {
         let ids = self.base_names().await?;
         let base = |id: BaseId| async move {
             let Some(manifest) = self.store.find_json(&name::manifest(&id)).await? else { return Ok(None) };
-            let verified = self.store.find_json(&name::verified(&id)).await?;
+            let verified = self.verification(&id).await?;
             Ok::<_, Error>(Some(Base { id, manifest, verified }))
         };
         let bases: Vec<Option<Base>> = stream::iter(ids).map(base).buffer_unordered(MANY).try_collect().await?;
         Ok(restorable(&bases.into_iter().flatten().collect::<Vec<_>>()))
+    }
+
+    /// The record of a base backup's verification, if it has one.
+    ///
+    /// # Errors
+    ///
+    /// The repository cannot be read.
+    pub async fn verification(&self, base: &BaseId) -> Result<Option<Verified>, Error> {
+        self.store.find_json(&name::verified(base)).await
     }
 
     /// What the log makes of these bases.

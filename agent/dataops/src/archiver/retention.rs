@@ -62,19 +62,22 @@ struct CachedCatalog {
     names: Vec<BaseId>,
     /// Those that were being made, or were left by a run that died.
     unfinished: Vec<BaseId>,
+    /// The newest base backup, if its verification may still follow its upload.
+    unverified: Option<BaseId>,
     at: Instant,
     /// Why something stays that should go.
     trouble: String,
 }
 
-/// Whether one of these bases exists by now. That is asked of them alone: the whole store has many names.
-async fn has_finished(place: &Place, unfinished: &[BaseId]) -> bool {
-    for base in unfinished {
+/// Whether a base backup was finished or verified since. That is asked of these alone: the whole store has many names.
+async fn has_advanced(place: &Place, known: &CachedCatalog) -> bool {
+    for base in &known.unfinished {
         if place.manifest(base).await.is_ok() {
             return true;
         }
     }
-    false
+    let Some(base) = &known.unverified else { return false };
+    place.verification(base).await.is_ok_and(|verified| verified.is_some())
 }
 
 /// What all lives have, what may go of each, and why some of it stays.
@@ -169,7 +172,7 @@ impl RetentionScope {
             *known = None;
         }
         if let Some(known) = known.as_ref().filter(|known| known.names == names && known.at.elapsed() < READ)
-            && !has_finished(&place, &known.unfinished).await
+            && !has_advanced(&place, known).await
         {
             return Ok(known.trouble.clone());
         }
@@ -185,7 +188,9 @@ impl RetentionScope {
         let Life { names, bases, .. } = present;
         let is_unfinished = |name: &&BaseId| bases.iter().all(|base| base.id != **name);
         let unfinished = names.iter().filter(is_unfinished).cloned().collect();
-        *known = Some(CachedCatalog { names, unfinished, at, trouble: trouble.clone() });
+        let newest = bases.into_iter().max_by_key(|base| base.manifest.at);
+        let unverified = newest.filter(|base| base.verified.is_none()).map(|base| base.id);
+        *known = Some(CachedCatalog { names, unfinished, unverified, at, trouble: trouble.clone() });
         Ok(trouble)
     }
 
