@@ -53,7 +53,7 @@ end() {
 }
 mine=''
 trap end EXIT
-if [ ! -e "$state/settings" ]; then
+if ! is_up; then
   mine=yes
   "$here/up.sh" --level nodes --name "$name" >/dev/null
 fi

@@ -31,6 +31,9 @@ pid_of() {
   [ -z "$since" ] || [ "$(started_at "$pid")" != "$since" ] || echo "$pid"
 }
 
+# Whether the cluster can be reused. Its files alone do not tell: they outlive a reboot and an aborted start.
+is_up() { [ -e "$state/started" ] && [ -n "$(pid_of kube-apiserver)" ]; }
+
 # stop NAME [SIGNAL]: ends it and waits until it is gone; after 10 s by force.
 stop() {
   local pid i

@@ -92,5 +92,6 @@ if [ "$level" = nodes ]; then
   "$here/volumes.sh" create --name "$name"
   kubectl get nodes >&2
 fi
+touch "$state/started"
 say "up after $((SECONDS - began)) s; end it with: chaos/kube/down.sh --name $name"
 printf 'export KUBECONFIG=%q\nexport PATH=%q:"%s"\n' "$kubeconfig" "$bin" "\$PATH"

@@ -24,6 +24,7 @@ while [ $# -gt 0 ]; do
 done
 . "$chaos/verdict.sh"
 . "$chaos/kube/layout.sh"
+. "$chaos/kube/process.sh"
 case $ENGINE in mysql | mariadb | postgres) ;; *) failed "unknown engine '$ENGINE': use mysql, mariadb or postgres" ;; esac
 [ "$(id -u)" = 0 ] || skip 'nodes need root (namespaces, mounts, cgroups)'
 
@@ -35,7 +36,7 @@ elif [ -z "${REGENT_IMAGE_ARCHIVE:-}" ]; then
 fi
 tools=$("$chaos/apps/install.sh" lint)/lint
 [ -n "$keep" ] || trap '"$chaos/kube/down.sh" --name "$name"' EXIT
-[ -e "$state/settings" ] || "$chaos/kube/up.sh" --level nodes --name "$name" >/dev/null
+is_up || "$chaos/kube/up.sh" --level nodes --name "$name" >/dev/null
 load_settings
 "$chaos/kube/images.sh" load "$REGENT_IMAGE_ARCHIVE" --name "$name" >/dev/null
 
