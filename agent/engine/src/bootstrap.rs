@@ -99,8 +99,18 @@ pub(crate) async fn run_scripts(host: &dyn Host, found: &BootstrapScripts, scrip
     }
     match ended? {
         Done::JobDone { code: 0, .. } => Ok(()),
+        Done::JobDone { code, tail } => Err(script_failed(code, &tail)),
         other => Err(failed(&other)),
     }
+}
+
+/// Anybody can read this error in the member's status. A script's output can quote rows and passwords, so only the log gets it.
+fn script_failed(code: i32, output: &str) -> EngineError {
+    // The support bundle removes quoted text.
+    tracing::error!("A bootstrap script failed: {:?}", last_lines(output, 12));
+    // The runner's last lines name the script.
+    let summary = output.rfind("failed: ").map(|start| last_lines(&output[start..], 4) + "; ").unwrap_or_default();
+    EngineError::new(DOING, Fault::Tool, format!("exit code {code}: {summary}see the agent's log"))
 }
 
 /// The user's settings are for the cluster's clients. A dump that is loaded must be there afterwards.

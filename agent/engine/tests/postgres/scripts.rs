@@ -21,6 +21,7 @@ async fn the_users_scripts_of_the_first_start_run_as_the_applications_account_wi
     let engine = Postgres::new(config).expect("an engine");
     let failed = engine.initialise(&host, &[MemberId(1)]).await.expect_err("a script fails");
     assert!(failed.fault == Fault::Tool && failed.detail.contains("20-bad.sql"), "{failed}");
+    assert!(!failed.detail.contains("NONSENSE"), "{failed}");
 
     let all = [
         (

@@ -55,6 +55,7 @@ pub(crate) async fn of_mysqls_family(recipe: &'static Recipe, test: &str) {
     let engine: Arc<dyn Engine> = (recipe.engine)(config.clone()).expect("an engine");
     let failed = engine.initialise(host, &[MemberId(1)]).await.expect_err("a script fails");
     assert!(failed.fault == Fault::Tool && failed.detail.contains("20-bad.sql"), "{failed}");
+    assert!(!failed.detail.contains("NONSENSE"), "{failed}");
 
     let routine = "DELIMITER //\nCREATE PROCEDURE fill() BEGIN INSERT INTO made VALUES (1); END //\nDELIMITER ;\nCALL fill();\n";
     let client = if test.contains("mariadb") { "mariadb" } else { "mysql" };
