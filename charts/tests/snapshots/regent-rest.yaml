@@ -1407,7 +1407,8 @@ automountServiceAccountToken: false
                       "status": "True",
                       "type": "Reconciling"
                     }
-                  ]
+                  ],
+                  "says": "waiting for the Database named in spec.database to run"
                 },
                 "description": "The status of a backup.",
                 "nullable": true,

@@ -10,6 +10,7 @@ use super::plan::{REFUSALS, Step, condition};
 
 /// The `observedGeneration` of a Database that the controller has not seen.
 pub(crate) const UNOBSERVED: i64 = -1;
+const PENDING: &str = "waiting for the Database named in spec.database to run";
 const TYPES: [&str; 3] = ["Ready", "Reconciling", "Stalled"];
 /// The user has chosen these waits, and they can last for days. They must not hold up a deployment.
 const DEFERRED: [&str; 3] = ["WaitsForWindow", "WaitsForWord", "UpgradeWaits"];
@@ -24,7 +25,7 @@ enum Health {
 /// The default statuses of a Database and of a Backup.
 pub(super) fn defaults() -> [Value; 2] {
     let pending = of_backup(&BackupState::default(), "1970-01-01T00:00:00Z");
-    [json!({ "observedGeneration": UNOBSERVED }), json!({ "conditions": pending })]
+    [json!({ "observedGeneration": UNOBSERVED }), json!({ "says": PENDING, "conditions": pending })]
 }
 
 /// Derives the three conditions from the rest of `status`. `stored` supplies the transition times.
@@ -58,7 +59,7 @@ fn effect(condition: &Condition) -> Option<Health> {
 /// The conditions of a Backup in this state.
 pub(super) fn of_backup(state: &BackupState, now: &str) -> Vec<Condition> {
     let verdict = match state.state.as_str() {
-        "" => (Health::Reconciling, "Pending", "waiting for the Database named in spec.database to run"),
+        "" => (Health::Reconciling, "Pending", PENDING),
         done @ ("Ready" | "Verified") => (Health::Ready, done, state.says.as_str()),
         "Failed" => (Health::Stalled, "Failed", state.says.as_str()),
         other => (Health::Reconciling, other, state.says.as_str()),
@@ -74,7 +75,12 @@ pub(super) fn refresh(backup: &Backup) -> Option<Step> {
 
 /// Decisions see neither the conditions, which are derived when a status is written, nor the default status.
 pub(super) fn strip(backup: &mut Backup) {
-    backup.status.iter_mut().for_each(|status| status.conditions.clear());
+    if let Some(status) = &mut backup.status {
+        status.conditions.clear();
+        if status.says == PENDING {
+            status.says.clear();
+        }
+    }
     backup.status.take_if(|status| *status == BackupState::default());
 }
 

@@ -184,6 +184,19 @@ async fn a_backup_that_is_recreated_without_status_and_uid_keeps_its_base_backup
 }
 
 #[tokio::test]
+async fn a_waiting_backup_says_why() {
+    let Some(world) = world_with_kind().await else { return };
+    let backups = world.api::<Backup>();
+    let manifest = from(json!({ "metadata": { "name": "early" }, "spec": { "database": "shop" } }));
+    backups.create(&PostParams::default(), &manifest).await.unwrap();
+    let says = async || backups.get("early").await.unwrap().status.unwrap().says;
+    assert!(says().await.contains("spec.database"));
+    let shop = make(&world, "shop", json!({ "engine": "postgres" })).await.unwrap();
+    see_to(&world.client, &shop, NO_AGENT).await.unwrap();
+    assert!(says().await.contains("no backup repository"));
+}
+
+#[tokio::test]
 async fn an_object_of_somebody_else_is_left_as_it_is() {
     let Some(world) = world_with_kind().await else { return };
     let theirs: ServiceAccount = from(json!({ "metadata": { "name": "shop", "labels": { "team": "a" } } }));
