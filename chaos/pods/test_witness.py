@@ -44,6 +44,7 @@ def test_loss_of_each_node():
     shop.change(witness={"nodeSelector": None})
     shop.wait_until_ready()
     assert len({pod["spec"]["nodeName"] for pod in shop.pods()}) == 3
+    assert PROD.field("endpoints/shop-replicas", ".subsets[*].addresses[*].ip")
     assert shop.status()["copies"] == "2/2" and is_true(shop.status(), "Redundant")
     shop.sql(Writer.TABLE)
     with shop.writing() as writer:

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -33,6 +33,8 @@ use crate::names;
 const CALM: Duration = Duration::from_secs(15);
 /// While members have to leave, or a replica may have lost its stream.
 const SOON: Duration = Duration::from_secs(2);
+/// A pod younger than this probably starts to stream soon, and Kubernetes has no event for that.
+const NEW_POD: SignedDuration = SignedDuration::from_mins(2);
 /// After a lost race.
 const RACED: Duration = Duration::from_millis(300);
 /// Agents that are asked for a view before the look goes on without.
@@ -258,6 +260,8 @@ impl Reconciler {
                 doubts = true;
                 continue;
             }
+            let is_new = pod.creation_timestamp().is_some_and(|created| Timestamp::now().duration_since(created.0) < NEW_POD);
+            doubts |= is_new && role == Role::Unknown && view.is_some();
             let role = role.as_str();
             if before == Some(role) {
                 continue;

@@ -180,18 +180,18 @@ impl View {
         self.members.iter().find(|member| Some(member.id) == self.primary)
     }
 
+    /// Whether the pod belongs in the replica Service.
+    pub(crate) fn is_readable_replica(&self, pod: &str) -> bool {
+        self.members.iter().any(|member| member.name == pod && member.state == "streaming" && !member.draining)
+    }
+
     /// Roles of `pods` (name and uid), `target` being the uid that clients are led to. Without a view nobody is a replica: a read
     /// that goes nowhere is seen, one that goes to a server that left its cluster is not.
     #[must_use]
     pub fn roles<'p>(view: Option<&Self>, target: Option<&str>, pods: &[(&'p str, &str)]) -> BTreeMap<&'p str, Role> {
-        let streams = |name: &str| {
-            view.is_some_and(|view| {
-                view.members.iter().any(|member| member.name == name && member.state == "streaming" && !member.draining)
-            })
-        };
         let role = |name: &str, uid: &str| match target {
             Some(target) if target == uid => Role::Primary,
-            _ if streams(name) => Role::Replica,
+            _ if view.is_some_and(|view| view.is_readable_replica(name)) => Role::Replica,
             _ if view.and_then(Self::witness).is_some_and(|witness| witness.name == name) => Role::Witness,
             _ => Role::Unknown,
         };

@@ -24,7 +24,7 @@ use super::backup::volumes::obstacle;
 use super::backup::{Backup, Method, snapshot_disposal};
 use super::connection::{self, Account, Told};
 use super::kind::{Database, Origin};
-use super::observed::{Claim, ObservedState, Set, has_primary, refused_pod, renewed, trouble};
+use super::observed::{Claim, ObservedState, Set, has_primary, refused_pod, renewed, trouble, unlabelled};
 use super::plan::server;
 use super::restore;
 use super::restore::from_snapshot;
@@ -145,6 +145,7 @@ impl<'a> Looker<'a> {
             origin,
             claims: claims.iter().filter_map(|claim| Claim::at(claim, name, Timestamp::now())).collect(),
             has_primary: has_primary(&pods),
+            unlabelled: unlabelled(&pods),
             nodes: pods.iter().filter_map(|pod| pod.spec.as_ref()?.node_name.clone()).collect(),
             lacks: account.is_none() || policy.is_none(),
             view,

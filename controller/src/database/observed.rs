@@ -14,7 +14,7 @@ use super::restore;
 use super::restore::origin::{Found, Place};
 use super::template::{MADE_OF, MEMBERS, OWNER, Others, SCHEMA};
 use super::tune::Had;
-use crate::cluster::members::View;
+use crate::cluster::members::{Role, View};
 use crate::inject::{FROM_VOLUME, REPOSITORY_VOLUME, bytes};
 
 /// Annotation of a claim: engine and series of the data on it, `mysql 8.4`.
@@ -81,6 +81,8 @@ pub struct ObservedState {
     pub renewed: BTreeSet<i32>,
     /// Whether a pod that is ready says that it has the primary.
     pub has_primary: bool,
+    /// Pods whose role label is missing or `unknown`. The replica Service does not select them.
+    pub unlabelled: Vec<String>,
     /// The node of each pod that has one.
     pub nodes: Vec<String>,
 }
@@ -240,6 +242,11 @@ pub fn has_primary(pods: &[Pod]) -> bool {
         conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
     };
     pods.iter().any(|pod| is_ready(pod) && pod.labels().get(crate::names::ROLE).is_some_and(|role| role == "primary"))
+}
+
+pub(super) fn unlabelled(pods: &[Pod]) -> Vec<String> {
+    let lacks_role = |pod: &&Pod| pod.labels().get(crate::names::ROLE).is_none_or(|role| role == Role::Unknown.as_str());
+    pods.iter().filter(lacks_role).map(Pod::name_any).collect()
 }
 
 /// The first reason why a pod does not run.

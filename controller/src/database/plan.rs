@@ -466,7 +466,15 @@ fn settled(database: &Database, seen: &ObservedState, steps: &[Step], now: &str)
                 None => ("RollingOut", going()),
             })
         }
-        Some(_) => Ok(()),
+        Some(_) => replicas_published(seen),
+    }
+}
+
+/// An application that has waited for Ready may read from the replica Service at once.
+fn replicas_published(seen: &ObservedState) -> Finding {
+    match seen.unlabelled.iter().find(|pod| seen.view.as_ref().is_some_and(|view| view.is_readable_replica(pod))) {
+        Some(pod) => Err(("RollingOut", format!("the controller has not yet added pod {pod} to the replica Service"))),
+        None => Ok(()),
     }
 }
 

@@ -70,6 +70,13 @@ fn a_new_database_gets_its_objects_and_an_old_one_is_left_alone() {
 }
 
 #[test]
+fn a_database_is_not_settled_until_its_replicas_are_in_their_service() {
+    let database = database(json!({ "engine": "postgres" }));
+    let seen = ObservedState { unlabelled: vec!["shop-1".to_owned()], ..healthy(&database) };
+    assert_eq!(reason(&plan(&database, &seen, NOW), "Settled"), "False RollingOut");
+}
+
+#[test]
 fn who_has_no_backups_hears_of_it_unless_that_is_meant() {
     let mut database = database(json!({ "engine": "postgres" }));
     let says = |database: &Database| plan(database, &healthy(database), NOW).status.says;
