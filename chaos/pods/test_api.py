@@ -91,6 +91,8 @@ def back_up(shop):
 
 
 def restore(shop):
+    # Kubernetes needs 30 s to discover a new kind. A quota from before that refuses Databases for up to 5 minutes.
+    helm(Namespace("default"), "copy", "regent-tenant", admin=["account:prod/team"])
     shop.sql("INSERT INTO orders VALUES (4)")
     target = recovery_target()
     shop.as_owner("DROP TABLE orders")
@@ -121,7 +123,6 @@ def test_api():
     install_regent(databases={"enabled": True}, rest={"enabled": True, "replicaCount": 1})
     provision("csi.sh")
     PROD.create().add_s3_keys()
-    helm(Namespace("default"), "copy", "regent-tenant", admin=["account:prod/team"])
     shop = ApiDatabase(Api(), PROD)
     backup = {"store": "s3://backups/api", "secret": "keys"}
     shop.api.post("", namespace="prod", name="shop", storageClass="snapshots", backup=backup, **SPEC)

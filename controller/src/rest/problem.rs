@@ -78,6 +78,7 @@ impl From<ApiError> for Problem {
         let remedy = match code {
             401 => "the token is invalid or expired: get a new one",
             403 if words.contains("exceeded quota") => "ask for a larger quota, or delete what is not needed",
+            403 if words.contains("status unknown for quota") => "Kubernetes has not counted a new quota yet: retry in 5 minutes",
             403 if words.contains("resource \"secrets\"") => "ask for the role regent-admin in this namespace",
             403 if words.contains(" cannot ") && words.contains(" resource ") => {
                 "ask for the role regent-edit in this namespace, or regent-view for reading"
