@@ -123,8 +123,8 @@ impl Runtime {
                 let granted = coordinator.granted_left(now).filter(|_| state.names(id, state.epoch));
                 view.lease_ms = granted.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
                 if age > state.settings.silence() * 2 {
-                    view.why_not =
-                        format!("{}; {}", Reason::MemberUnreachable.tag(format!("{SILENT} for {age_ms} ms")), view.why_not);
+                    let silent = Reason::MemberUnreachable.tag(format!("{SILENT} for {age_ms} ms"));
+                    view.why_not = if view.why_not.is_empty() { silent } else { format!("{silent}; {}", view.why_not) };
                     view.writable = false;
                     view.estimated_failover_ms = None;
                 }

@@ -103,10 +103,11 @@ impl AgentBackend {
         if let Some(why) = &self.base_backup_refusal {
             return Err(ActError::Conflict(Reason::WrongMember.tag(why)));
         }
-        let status = self
-            .backups()
-            .await
-            .ok_or_else(|| ActError::Conflict("`regent archive` is not running on this member".to_owned()))?;
+        let status = self.backups().await.ok_or_else(|| {
+            ActError::Conflict(
+                "`regent archive` is not running on this member: configure `backup` and start it on all members".to_owned(),
+            )
+        })?;
         if !status.doing.is_empty() {
             return Err(ActError::Conflict(status.doing));
         }
