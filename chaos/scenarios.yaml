@@ -86,7 +86,7 @@ rows:
     run: chaos/manual/fresh.sh $ENGINE test_setup.py -k 'backups or witness or adoption'
   - name: setup/restore
     needs: [root]
-    seconds: 240
+    seconds: 360
     run: chaos/manual/fresh.sh $ENGINE test_setup.py -k restores
   - name: packages/install
     needs: [root]

@@ -258,6 +258,35 @@ def test_restores_after_the_first_host_is_lost():
         run("db3", f"{sql} 'SELECT id FROM orders'", row, poll=True)
 
 
+def test_restores_after_a_slow_stop_and_a_forgotten_follow():
+    token = as_json("db1", INIT)["token"]
+    start_backups()
+    run("db2", f"{JOIN} {SERVICE} --token {token}")
+    run("db3", f"regent join {SERVICE} --token {token} --witness")
+    run("db1", "regentctl backup status", "backups: restorable up to …", poll=True)
+    sql = client(run("db1", "cat /etc/regent/app"))
+    units, restore = "regent-agent regent-archive regent-supervisor", "regent restore --config /etc/regent/regent.yaml"
+    run("db2", f"systemctl stop {units}")
+    # The primary has no replica to switch over to, so it serves for most of its grace period.
+    run("db1", f"systemctl stop --no-block {units}; {sql} 'CREATE TABLE orders AS SELECT 7 AS id'; systemctl stop {units}")
+    run("db3", "systemctl stop regent-agent")
+    refused("db3", f"{restore} --latest --in-place", "run --follow here")
+    run("db1", f"{restore} --latest --in-place")
+    run("db2", f"{restore} --follow")
+
+    run("db3", "systemctl start regent-agent")
+    run("db3", "regentctl list", poll=True)
+    refused("db1", f"{restore} --done", "previous cluster still runs on m3")
+    for host in HOSTS[:2]:
+        run(host, f"systemctl start {units}")
+    run("db1", "journalctl -u regent-agent -n 20", "…if m3 missed the --follow step…", poll=True)
+    run("db3", f"systemctl stop regent-agent; {restore} --follow; systemctl start regent-agent")
+    run("db3", f"{sql} 'SELECT id FROM orders'", "7", poll=True)
+    run("db1", "regentctl list", "…sync, 1 of 1…", poll=True)
+    for host in HOSTS:
+        run(host, f"{restore} --done")
+
+
 def test_a_new_member_inherits_backups():
     token = as_json("db1", INIT)["token"]
     start_backups()

@@ -120,15 +120,20 @@ async fn who_has<'v>(client: &Client, view: &'v ClusterView, to: Option<&Restore
     }
     let keeper = view.kept_by.and_then(|id| view.members.iter().find(|member| member.id == id));
     let found = if to.is_some() { keeper } else { ended };
-    found.ok_or_else(|| {
-        Failure::Refused(Reason::NoRollbackData.tag("there are no pre-restore data, and no restore is in progress"))
-    })
+    found.ok_or_else(|| no_rollback_data("there are no pre-restore data, and no restore is in progress"))
+}
+
+/// Agents do not know what an offline restore has kept.
+fn no_rollback_data(finding: &str) -> Failure {
+    let hint =
+        "a restore of a stopped cluster is not listed here: end it with `regent restore --done` or `--undo` on each member";
+    Failure::Refused(Reason::NoRollbackData.tag(format!("{finding}; {hint}")))
 }
 
 /// Each member removes what it keeps.
 async fn done(client: &Client, view: &ClusterView, wish: &Restore, output: Output) -> Result<(), Failure> {
     let Some(first) = keeps(client, view).await else {
-        return Err(Failure::Refused(Reason::NoRollbackData.tag("there are no pre-restore data")));
+        return Err(no_rollback_data("there are no pre-restore data"));
     };
     confirm(wish.yes, &format!("Delete the replaced data on {} and the other members?", first.name))?;
     for member in &view.members {

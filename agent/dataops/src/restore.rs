@@ -152,6 +152,10 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
         }
         return rollback::run(&config, me, &args.wish).await;
     };
+    ensure!(
+        !(config.witness && args.in_place),
+        Reason::WrongMember.tag("a witness has no database: restore on a database member, then run --follow here")
+    );
     let only = args.only.read(&config, args.hold_events)?;
     if args.wish.drill {
         let drilled =

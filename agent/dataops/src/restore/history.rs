@@ -31,11 +31,15 @@ pub(super) async fn whose(config: &Config, from: Option<&str>, founding: Option<
 /// What lies on this member's disks says it, also where a restore was interrupted that had set it aside.
 fn own(config: &Config) -> Option<String> {
     let both = |path: &Path| [path.to_owned(), with_suffix(path, BEFORE)];
-    let of_agent = |directory: &Path| Identity::read(&directory.join("raft")).ok().flatten()?.cluster_id;
     let of_data = |data: &Path| {
         let owner = std::fs::read_to_string(data.join(OWNER)).ok()?;
         Some(owner.trim().to_owned()).filter(|owner| !owner.is_empty())
     };
     let mut data = config.database.iter().flat_map(|database| both(&database.data_dir));
-    both(&config.directory).iter().find_map(|path| of_agent(path)).or_else(|| data.find_map(|path| of_data(&path)))
+    both(&config.directory).iter().find_map(|path| cluster_id(path)).or_else(|| data.find_map(|path| of_data(&path)))
+}
+
+/// The cluster that an agent's directory belongs to.
+pub(super) fn cluster_id(directory: &Path) -> Option<String> {
+    Identity::read(&directory.join("raft")).ok().flatten()?.cluster_id
 }

@@ -18,6 +18,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use futures_util::future::join_all;
 use homes::Homes;
+use regent_archive::Agent;
 use regent_core::{MemberId, Reason};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
@@ -26,6 +27,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::TargetArgs;
+use super::history::cluster_id;
 
 /// What is kept, beside each of the two.
 pub(super) const BEFORE: &str = ".before";
@@ -45,6 +47,9 @@ pub(crate) struct RollbackData {
 /// # Errors
 /// Regent runs here, or there is nothing of that kind to do.
 pub(super) async fn run(config: &Config, me: MemberId, wish: &TargetArgs) -> anyhow::Result<()> {
+    if wish.done {
+        ensure_all_followed(config).await?;
+    }
     if config.witness {
         return witness::run(config, wish).await;
     }
@@ -72,6 +77,22 @@ pub(super) async fn run(config: &Config, me: MemberId, wish: &TargetArgs) -> any
         );
     }
     Ok(alone.close().await?)
+}
+
+/// A member that missed `--follow` keeps the new cluster from starting, and may serve the old data instead.
+async fn ensure_all_followed(config: &Config) -> anyhow::Result<()> {
+    let Some(old) = &cluster_id(&with_suffix(&config.directory, BEFORE)) else { return Ok(()) };
+    let asked = config.members.iter().map(|member| async move {
+        let view = Agent::at(&member.api).ok()?.cluster().await.ok()?;
+        (view.cluster_id == *old).then_some(member.name.as_str())
+    });
+    let stale: Vec<&str> = join_all(asked).await.into_iter().flatten().collect();
+    ensure!(
+        stale.is_empty() || cluster_id(&config.directory).as_ref() == Some(old),
+        Reason::StillRunning
+            .tag(format!("the previous cluster still runs on {}: stop Regent there and run --follow first", stale.join(", ")))
+    );
+    Ok(())
 }
 
 /// Fails while an agent of another member runs: it may serve the database that is to be replaced.
@@ -173,7 +194,10 @@ impl RollbackData {
         ensure!(kept.iter().chain(&gone).any(|path| path.exists()), Reason::NoRollbackData.tag("there are no pre-restore data"));
         ensure!(
             self.data.exists(),
-            Reason::OperationPending.tag(format!("{} is missing: roll back with --undo", self.data.display()))
+            Reason::OperationPending.tag(format!(
+                "{} is missing: start Regent so that it clones the database, or roll back with --undo",
+                self.data.display()
+            ))
         );
         ensure!(
             !self.unfinished().exists(),

@@ -24,6 +24,7 @@ use regent_core::message::{Join, JoinReply, PeerReply, PeerRequest};
 use regent_node::config::{Config, TlsFiles};
 use regent_node::logs::LogControl;
 use regent_node::setup::load_tls;
+use regent_sys::file::with_suffix;
 use tokio::time::{Instant, sleep};
 
 use super::leaving;
@@ -65,6 +66,7 @@ pub(crate) struct Membership {
 pub(crate) struct Round {
     taken: Option<(MemberId, BTreeMap<MemberId, String>)>,
     never: Option<String>,
+    refused_by: Vec<String>,
     /// Never, for its id was removed.
     pub(crate) removed: bool,
     /// Who belongs to no cluster.
@@ -99,6 +101,9 @@ pub(crate) async fn find_place(config: &Arc<Config>, figures: &Arc<Metrics>, log
     if let Some(id) = config.written_id().filter(|_| config.is_first()) {
         let tls = load_tls(config, Some(id))?;
         let round = JoinClient { config, tls: tls.clone(), id: Some(id), directory }.round(&[]).await;
+        if let Some(why) = round.missed_follow(config).filter(|_| config.join.is_empty()) {
+            bail!(why);
+        }
         match (round.taken, round.never) {
             (Some((_, peers)), _) => return Ok(place(id, true, tls, peers)),
             (None, Some(why)) if config.join.is_empty() => {
@@ -216,11 +221,26 @@ impl Round {
                 self.waits.push(format!("{name} belongs to no cluster"));
             }
             Ok(PeerReply::Join(JoinReply::NotYet(why))) => self.waits.push(format!("{name}: {why}")),
-            Ok(PeerReply::Join(JoinReply::Never(why))) => self.never = Some(why),
+            Ok(PeerReply::Join(JoinReply::Never(why))) => {
+                self.never = Some(why);
+                self.refused_by.push(name);
+            }
             Ok(PeerReply::Join(JoinReply::Removed(why))) => (self.never, self.removed) = (Some(why), true),
             Ok(other) => self.waits.push(format!("{name} answered {other:?}")),
             Err(why) => self.waits.push(why),
         }
+    }
+
+    /// After an offline restore, a member of the previous cluster would advise removing the member that has the restored data.
+    fn missed_follow(&self, config: &Config) -> Option<String> {
+        let why = self.never.as_ref().filter(|_| self.taken.is_none() && !self.refused_by.is_empty())?;
+        with_suffix(&config.directory, ".before").exists().then(|| {
+            format!(
+                "this member has an unconfirmed restore or upgrade: if {} missed the --follow step, stop Regent there and run \
+                 it; otherwise {why}",
+                self.refused_by.join(", ")
+            )
+        })
     }
 
     fn words(&self) -> String {
@@ -254,7 +274,8 @@ pub(crate) fn belong(config: &Arc<Config>, place: &Membership, shared: &Arc<Shar
                 if round.removed && returns {
                     leaving::note(&config.directory, shared.me);
                 }
-                leave(&shared, why).await;
+                let missed_follow = round.missed_follow(&config).filter(|_| !admitted);
+                leave(&shared, missed_follow.as_ref().unwrap_or(why)).await;
                 return;
             }
             if founds && consensus.metrics().voters.is_empty() && may_found(&config, &shared, &round, begun) {
