@@ -82,6 +82,8 @@ pub struct Member {
     pub(crate) vacating: Option<Vacating>,
     pub(crate) empty_dir: bool,
     pub(crate) follow_not_before: Option<Clocks>,
+    /// Separate from `follow_not_before`, which would delay the return into the sync set.
+    pub(crate) disable_acks_not_before: Option<Clocks>,
     /// Since when it should receive, and nothing tries to.
     unheard_since: Option<Clocks>,
     /// See [`Input::FollowAnew`].
@@ -204,6 +206,7 @@ impl Member {
             vacating: None,
             empty_dir: false,
             follow_not_before: None,
+            disable_acks_not_before: None,
             unheard_since: None,
             follow_anew: false,
             follow_failures: 0,

@@ -28,6 +28,11 @@ fn seeds_that_once_left_a_member_waiting_for_ever_become_whole() {
     }
 }
 
+#[test]
+fn a_replica_that_a_dead_agent_made_acknowledge_rejoins_the_sync_set() {
+    assert_eq!(run(Options::of(1_398_144_988)).violation, None, "regent-sim --seed 1398144988 --trace");
+}
+
 /// MariaDB: its agent was dead when the primary was appointed again, and its server went on receiving.
 #[test]
 fn a_seed_in_which_acknowledged_rows_of_a_replica_were_once_taken_for_old_ones_loses_none() {

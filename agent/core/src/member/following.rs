@@ -56,6 +56,11 @@ impl Member {
             self.follow_not_before = Some(now.plus(BACK_OFF_MAX));
             return Some(again);
         }
+        // A dead agent's delayed command can turn acknowledgements back on. The primary locks such a replica out at every connect.
+        if facts.acknowledges && !acknowledges && self.disable_acks_not_before.is_none_or(|at| now.raw >= at.raw) {
+            self.disable_acks_not_before = Some(now.plus(BACK_OFF_MAX));
+            return Some(again);
+        }
         if !stopped || diverged {
             self.unheard_since = None;
         } else if now.at_least_since(*self.unheard_since.get_or_insert(now)) >= BACK_OFF_MAX {
