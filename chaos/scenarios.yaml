@@ -274,6 +274,10 @@ rows:
     needs: [root, micromamba]
     seconds: 240
     run: chaos/data/run.sh $ENGINE test_doctor.py
+  - name: dns-outage
+    needs: [root, micromamba]
+    seconds: 90
+    run: chaos/data/run.sh $ENGINE test_dns.py
 
   # Migration and change data capture
   - name: adopt

@@ -1,10 +1,13 @@
 """The machine that the tests run on: server installations, directories, ports and commands."""
 
+import ctypes
 import functools
 import os
 import shutil
 import socket
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from commands import CHAOS, Failed, run
@@ -48,6 +51,19 @@ def free_port() -> int:
         _claims.append(claim)
         return port
     raise Failed("no free port")
+
+
+@contextmanager
+def own_network() -> Iterator[None]:
+    """Keeps firewall rules and listeners away from the machine."""
+    libc, clone_newnet = ctypes.CDLL(None), 0x40000000
+    with open("/proc/self/ns/net") as before:
+        assert libc.unshare(clone_newnet) == 0
+        try:
+            run("ip", "link", "set", "lo", "up")
+            yield
+        finally:
+            assert libc.setns(before.fileno(), clone_newnet) == 0
 
 
 @functools.cache

@@ -1,6 +1,5 @@
 """`regentctl doctor` names real faults in a cluster of two servers and a witness, and its support bundle has no secrets."""
 
-import ctypes
 import http.server
 import json
 import os
@@ -8,12 +7,11 @@ import re
 import shutil
 import subprocess
 import threading
-from contextlib import contextmanager
 
 import pytest
 from cluster import PROGRAMS, SECRET, Cluster, Member
 from commands import error_of, run, wait_for, wait_for_answer
-from machine import PASSWORD, POSTGRES, USER, Install, directory
+from machine import PASSWORD, POSTGRES, USER, Install, directory, own_network
 
 
 class Witness(Member):
@@ -25,19 +23,6 @@ class Witness(Member):
         kept = {key: value for key, value in config.items() if key not in ("database", "supervisor", "backup")}
         file.write_text(json.dumps(kept | {"witness": True}))
         return file
-
-
-@contextmanager
-def own_network():
-    """Keeps the firewall rules away from the machine."""
-    libc, clone_newnet = ctypes.CDLL(None), 0x40000000
-    with open("/proc/self/ns/net") as before:
-        assert libc.unshare(clone_newnet) == 0
-        try:
-            run("ip", "link", "set", "lo", "up")
-            yield
-        finally:
-            assert libc.setns(before.fileno(), clone_newnet) == 0
 
 
 @pytest.fixture(scope="module")

@@ -147,6 +147,15 @@ impl Consensus {
     ///
     /// See [`StartError`]; each says what to do.
     pub async fn start(options: Options) -> Result<Self, StartError> {
+        Self::start_with_dns(options, regent_net::DnsCache::new()).await
+    }
+
+    /// Like [`Self::start`], but resolves the peers' names through `dns`.
+    ///
+    /// # Errors
+    ///
+    /// See [`StartError`].
+    pub async fn start_with_dns(options: Options, dns: Arc<regent_net::DnsCache>) -> Result<Self, StartError> {
         let Options { id, admitted, cluster, raft_dir, peers: addresses, timings, tls, listen, handler } = options;
         timings.check()?;
         if tls.member() != Some(id) || tls.own().cluster != cluster {
@@ -165,7 +174,7 @@ impl Consensus {
         let election_max = Duration::from_millis(timings.election_max_ms);
         // As long as an election may last: an answer that is later than that helps nobody.
         let dead_after = (2 * election_max).max(Duration::from_secs(1));
-        let book = Arc::new(AddressBook::default());
+        let book = Arc::new(AddressBook::new(dns));
         for (member, address) in &addresses {
             book.set(*member, address);
         }

@@ -5,23 +5,22 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::{Instant, timeout_at};
 
 /// An answer is used without a new query for this long.
 const FRESH: Duration = Duration::from_secs(1);
-/// How long to wait for the DNS server if there is an older answer.
+/// How long a query may run before callers take an older answer.
 const STALE_WAIT: Duration = Duration::from_millis(100);
 /// An older address may belong to another pod by now.
 const EXPIRY: Duration = Duration::from_secs(600);
 
-/// The ports are zero.
-type Answer = Result<Vec<SocketAddr>, String>;
+type Answer = Result<Vec<IpAddr>, String>;
 type Lookup = fn(String) -> Pin<Box<dyn Future<Output = Answer> + Send>>;
 
 /// The last answer for each host, shared by all its ports.
@@ -30,19 +29,40 @@ pub struct DnsCache {
     lookup: Lookup,
     fresh: Duration,
     hosts: Mutex<BTreeMap<String, Entry>>,
+    changed: Notify,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Entry {
-    last: Option<(Instant, Vec<SocketAddr>)>,
-    query: Option<watch::Receiver<Option<Answer>>>,
+    last: Option<Known>,
+    /// The running query, and when it began.
+    query: Option<(Instant, watch::Receiver<Option<Answer>>)>,
+}
+
+#[derive(Clone, Debug)]
+struct Known {
+    addresses: Vec<IpAddr>,
+    /// For the next process. This one measures ages on the monotonic clock.
+    resolved: SystemTime,
+    stored: Instant,
+    age_when_stored: Duration,
+}
+
+impl Known {
+    fn age(&self) -> Duration {
+        self.age_when_stored.saturating_add(self.stored.elapsed())
+    }
 }
 
 impl DnsCache {
     /// Uses the system's resolver.
     #[must_use]
     pub fn new() -> Arc<Self> {
-        Arc::new(Self { lookup: |host| Box::pin(system_lookup(host)), fresh: FRESH, hosts: Mutex::default() })
+        Self::with(|host| Box::pin(system_lookup(host)), FRESH)
+    }
+
+    fn with(lookup: Lookup, fresh: Duration) -> Arc<Self> {
+        Arc::new(Self { lookup, fresh, hosts: Mutex::default(), changed: Notify::new() })
     }
 
     /// Resolves `host:port`. The caller's deadline bounds the first query for a host.
@@ -50,40 +70,70 @@ impl DnsCache {
     /// # Errors
     /// If the query fails and there is no recent answer.
     pub async fn resolve(self: &Arc<Self>, address: &str) -> io::Result<Vec<SocketAddr>> {
+        self.resolve_with(address, self.fresh, EXPIRY).await
+    }
+
+    /// Always asks DNS, and falls back to an answer of any age. The caller must authenticate whoever it connects to.
+    ///
+    /// # Errors
+    /// If the query fails and the host has never resolved.
+    pub async fn resolve_peer(self: &Arc<Self>, address: &str) -> io::Result<Vec<SocketAddr>> {
+        self.resolve_with(address, Duration::ZERO, Duration::MAX).await
+    }
+
+    async fn resolve_with(self: &Arc<Self>, address: &str, fresh: Duration, expiry: Duration) -> io::Result<Vec<SocketAddr>> {
         if let Ok(literal) = address.parse() {
             return Ok(vec![literal]);
         }
         let failed = |why: &str| io::Error::other(format!("resolve {address}: {why}"));
         let (host, port) = split(address).ok_or_else(|| failed("expected HOST:PORT"))?;
-        let Entry { last, query } = self.refresh(host);
-        let answer = async { query?.wait_for(Option::is_some).await.ok()?.clone() };
-        let mut found = match last {
+        let Entry { last, query } = self.refresh(host, fresh);
+        // Counted from the start of the query, so that a hung DNS server does not delay every connection.
+        let deadline = query.as_ref().map_or_else(Instant::now, |(began, _)| *began + STALE_WAIT);
+        let answer = async { query?.1.wait_for(Option::is_some).await.ok()?.clone() };
+        let found = match last.filter(|last| last.age() < expiry) {
             None => answer.await.ok_or_else(|| failed("the DNS lookup was cancelled"))?.map_err(|why| failed(&why))?,
-            Some((_, last)) => timeout(STALE_WAIT, answer).await.ok().flatten().and_then(Result::ok).unwrap_or(last),
+            Some(last) if last.age() < fresh => last.addresses,
+            Some(last) => timeout_at(deadline, answer).await.ok().flatten().and_then(Result::ok).unwrap_or(last.addresses),
         };
-        found.iter_mut().for_each(|found| found.set_port(port));
-        Ok(found)
+        Ok(found.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
     }
 
     /// Resolves `host:port` in the background.
     pub fn prefetch(self: &Arc<Self>, address: &str) {
         if let Some((host, _)) = split(address).filter(|_| address.parse::<SocketAddr>().is_err()) {
-            self.refresh(host);
+            self.refresh(host, self.fresh);
         }
     }
 
-    /// Starts a query unless one is running or the last answer is fresh.
-    fn refresh(self: &Arc<Self>, host: &str) -> Entry {
+    /// Each host with its addresses and the time of that answer.
+    #[must_use]
+    pub fn answers(&self) -> Vec<(String, Vec<IpAddr>, SystemTime)> {
+        let hosts = self.hosts().clone();
+        hosts.into_iter().filter_map(|(host, entry)| entry.last.map(|last| (host, last.addresses, last.resolved))).collect()
+    }
+
+    /// Takes one of the [`Self::answers`] of an earlier process, for use while DNS fails.
+    pub fn restore(&self, host: String, addresses: Vec<IpAddr>, resolved: SystemTime) {
+        // If the clock was set back, the age is unknown.
+        let age_when_stored = resolved.elapsed().unwrap_or(EXPIRY).max(self.fresh);
+        let known = Known { addresses, resolved, stored: Instant::now(), age_when_stored };
+        self.hosts().entry(host).or_default().last.get_or_insert(known);
+    }
+
+    /// Returns once a host has a new address. It serves a single waiter.
+    pub async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Starts a query unless one is running or the last answer is younger than `fresh`.
+    fn refresh(self: &Arc<Self>, host: &str, fresh: Duration) -> Entry {
         let mut hosts = self.hosts();
-        hosts.retain(|_, entry| {
-            entry.last.take_if(|(at, _)| at.elapsed() >= EXPIRY);
-            entry.last.is_some() || entry.query.is_some()
-        });
         let entry = hosts.entry(host.to_owned()).or_default();
-        if entry.query.is_none() && entry.last.as_ref().is_none_or(|(at, _)| at.elapsed() >= self.fresh) {
+        if entry.query.is_none() && entry.last.as_ref().is_none_or(|last| last.age() >= fresh) {
             let (sender, receiver) = watch::channel(None);
             tokio::spawn(Arc::clone(self).query(host.to_owned(), sender));
-            entry.query = Some(receiver);
+            entry.query = Some((Instant::now(), receiver));
         }
         entry.clone()
     }
@@ -92,8 +142,12 @@ impl DnsCache {
         let answer = (self.lookup)(host.clone()).await;
         if let Some(entry) = self.hosts().get_mut(&host) {
             entry.query = None;
-            if let Ok(found) = &answer {
-                entry.last = Some((Instant::now(), found.clone()));
+            if let Ok(addresses) = answer.clone() {
+                if entry.last.as_ref().is_none_or(|last| addresses.iter().any(|ip| !last.addresses.contains(ip))) {
+                    self.changed.notify_one();
+                }
+                let (resolved, stored) = (SystemTime::now(), Instant::now());
+                entry.last = Some(Known { addresses, resolved, stored, age_when_stored: Duration::ZERO });
             }
         }
         waiters.send_replace(Some(answer));
@@ -109,8 +163,13 @@ fn split(address: &str) -> Option<(&str, u16)> {
     Some((host, port.parse().ok()?))
 }
 
+/// Uses a thread of its own, because a hung lookup in Tokio's blocking pool would delay the exit of the process.
 async fn system_lookup(host: String) -> Answer {
-    let found: Vec<_> = tokio::net::lookup_host((host, 0)).await.map_err(|error| error.to_string())?.collect();
+    let (sender, receiver) = oneshot::channel();
+    let lookup = move || drop(sender.send((host, 0).to_socket_addrs()));
+    std::thread::Builder::new().name("dns".to_owned()).spawn(lookup).map_err(|error| error.to_string())?;
+    let found = receiver.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+    let found: Vec<_> = found.map(|address| address.ip()).collect();
     if found.is_empty() { Err("the name has no address".to_owned()) } else { Ok(found) }
 }
 
@@ -124,12 +183,27 @@ mod tests {
 
     fn answers_once(_host: String) -> Pin<Box<dyn Future<Output = Answer> + Send>> {
         let first = QUERIES.fetch_add(1, Ordering::Relaxed) == 0;
-        Box::pin(async move { if first { Ok(vec![([10, 0, 0, 1], 0).into()]) } else { std::future::pending().await } })
+        Box::pin(async move { if first { Ok(vec![[10, 0, 0, 1].into()]) } else { std::future::pending().await } })
+    }
+
+    #[tokio::test]
+    async fn an_expired_answer_is_used_only_for_authenticated_peers() {
+        let cache = DnsCache::with(|_| Box::pin(async { Err("no DNS".to_owned()) }), FRESH);
+        cache.restore("db-1".to_owned(), vec![[10, 0, 0, 1].into()], SystemTime::now() - EXPIRY * 2);
+        cache.resolve("db-1:5432").await.unwrap_err();
+        assert_eq!(cache.resolve_peer("db-1:7001").await.unwrap()[0].to_string(), "10.0.0.1:7001");
+    }
+
+    #[tokio::test]
+    async fn a_live_answer_replaces_a_restored_one() {
+        let cache = DnsCache::with(|_| Box::pin(async { Ok(vec![[10, 0, 0, 2].into()]) }), FRESH);
+        cache.restore("db-1".to_owned(), vec![[10, 0, 0, 1].into()], SystemTime::now());
+        assert_eq!(cache.resolve("db-1:5432").await.unwrap()[0].to_string(), "10.0.0.2:5432");
     }
 
     #[tokio::test]
     async fn every_port_of_a_known_host_resolves_after_the_dns_server_has_died() {
-        let cache = Arc::new(DnsCache { lookup: answers_once, fresh: Duration::ZERO, hosts: Mutex::default() });
+        let cache = DnsCache::with(answers_once, Duration::ZERO);
         cache.resolve("db-1:8008").await.unwrap();
         let again = || async { cache.resolve("db-1:5432").await.unwrap()[0].to_string() };
         assert_eq!(<[_; 3]>::from(tokio::join!(again(), again(), again())), ["10.0.0.1:5432"; 3]);

@@ -102,6 +102,14 @@ impl Router {
     /// # Errors
     /// When a port cannot be opened or the metrics are registered already.
     pub fn start(options: RouterOptions, registry: &Registry) -> Result<Self, RouterError> {
+        Self::start_with_dns(options, registry, DnsCache::new())
+    }
+
+    /// Like [`Self::start`], but resolves the servers' names through `dns`.
+    ///
+    /// # Errors
+    /// As for [`Self::start`].
+    pub fn start_with_dns(options: RouterOptions, registry: &Registry, dns: Arc<DnsCache>) -> Result<Self, RouterError> {
         let metrics = RouterMetrics::register(registry)?;
         let (sender, table) = watch::channel(Arc::new(Table::default()));
         let stop = CancellationToken::new();
@@ -110,7 +118,6 @@ impl Router {
         // An address may have them all, for pools are large: but who has fewer takes from who has most.
         let doors = |all| Limiter::new(Limits { all, each: all, yields: Yields::Newest });
         let (connections, places) = (doors(options.max_connections), doors(options.max_held));
-        let dns = DnsCache::new();
         let origins = Arc::<Origins>::default();
         tasks.spawn({
             let (keep, stop) = (prefetch::run(Arc::clone(&dns), table.clone()), stop.clone());

@@ -2,6 +2,7 @@
 
 mod compat;
 mod data;
+mod dns_file;
 mod event_loop;
 mod frontend;
 mod journal;

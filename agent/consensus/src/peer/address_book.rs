@@ -2,44 +2,41 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use regent_core::MemberId;
+use regent_net::DnsCache;
 
-/// Longest wait for a name server while an older answer is at hand.
-const LOOKUP_MAX: Duration = Duration::from_millis(300);
-
-/// Addresses by member, with the last that each name resolved to: an outage of the name server must not stop an election.
-#[derive(Default)]
+/// Addresses by member. Names are resolved through a cache, because a DNS outage must not stop an election.
 pub(crate) struct AddressBook {
-    places: Mutex<BTreeMap<MemberId, MemberAddress>>,
-}
-
-#[derive(Clone)]
-struct MemberAddress {
-    address: String,
-    resolved: Option<SocketAddr>,
+    places: Mutex<BTreeMap<MemberId, String>>,
+    dns: Arc<DnsCache>,
 }
 
 // === impl AddressBook ===
 
+#[cfg(test)]
+impl Default for AddressBook {
+    fn default() -> Self {
+        Self::new(DnsCache::new())
+    }
+}
+
 impl AddressBook {
+    pub(crate) fn new(dns: Arc<DnsCache>) -> Self {
+        Self { places: Mutex::default(), dns }
+    }
+
     /// Notes an address, unless it is known already.
     pub(crate) fn learn(&self, member: MemberId, address: &str) {
         if !address.is_empty() {
-            self.places().entry(member).or_insert_with(|| MemberAddress { address: address.to_owned(), resolved: None });
+            self.places().entry(member).or_insert_with(|| address.to_owned());
         }
     }
 
     /// Replaces an address. Returns whether it changed.
     pub(crate) fn set(&self, member: MemberId, address: &str) -> bool {
-        let mut places = self.places();
-        if address.is_empty() || places.get(&member).is_some_and(|place| place.address == address) {
-            return false;
-        }
-        places.insert(member, MemberAddress { address: address.to_owned(), resolved: None });
-        true
+        !address.is_empty() && self.places().insert(member, address.to_owned()).is_none_or(|before| before != address)
     }
 
     /// All members with an address.
@@ -54,52 +51,12 @@ impl AddressBook {
     /// In words: no address is known, or its name resolves to nothing and never did.
     pub(crate) async fn find(&self, member: MemberId) -> Result<SocketAddr, String> {
         let place = self.places().get(&member).cloned().ok_or_else(|| format!("no address of {member} is known"))?;
-        if let Ok(address) = place.address.parse() {
-            return Ok(address);
-        }
-        let lookup = async { tokio::net::lookup_host(&place.address).await.map(|mut found| found.next()) };
-        let found = match place.resolved {
-            Some(last) => match tokio::time::timeout(LOOKUP_MAX, lookup).await {
-                Ok(Ok(Some(found))) => found,
-                _ => return Ok(last),
-            },
-            // The caller's deadline bounds it.
-            None => match lookup.await {
-                Ok(Some(found)) => found,
-                Ok(None) => return Err(format!("{} resolves to nothing", place.address)),
-                Err(error) => return Err(format!("resolve {}: {error}", place.address)),
-            },
-        };
-        if let Some(known) = self.places().get_mut(&member)
-            && known.address == place.address
-        {
-            known.resolved = Some(found);
-        }
-        Ok(found)
+        let found = self.dns.resolve_peer(&place).await.map_err(|error| error.to_string())?;
+        found.first().copied().ok_or_else(|| format!("{place} resolves to nothing"))
     }
 
-    fn places(&self) -> MutexGuard<'_, BTreeMap<MemberId, MemberAddress>> {
+    fn places(&self) -> MutexGuard<'_, BTreeMap<MemberId, String>> {
         // Each change is one insertion: a panic elsewhere cannot leave it half done.
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_remembered_address_outlives_a_failed_look_up_until_the_member_has_another_name() {
-        let (book, member) = (AddressBook::default(), MemberId(2));
-        // Without a port the look-up fails before any name server is asked.
-        book.learn(member, "m2.invalid");
-        book.find(member).await.expect_err("it never resolved");
-        let last = SocketAddr::from(([127, 0, 0, 1], 1));
-        book.places().get_mut(&member).expect("a place").resolved = Some(last);
-        for _ in 0..2 {
-            assert_eq!(book.find(member).await, Ok(last));
-        }
-        assert!(book.set(member, "moved.invalid"));
-        book.find(member).await.expect_err("that was the address of another name");
     }
 }

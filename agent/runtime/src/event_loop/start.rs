@@ -12,6 +12,7 @@ use regent_consensus::{Consensus, Options, Timings};
 use regent_core::member::{Input, Member, MemberConfig, Record};
 use regent_core::{EngineKind, MemberId, Reason};
 use regent_engine::traits::DatabaseEngine;
+use regent_net::DnsCache;
 use regent_node::config::Config;
 use regent_node::disk_reserve;
 use regent_node::logs::LogControl;
@@ -86,10 +87,11 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
         engine.wire().carry_on(traffic.clone());
     }
     let metrics = Arc::new(Metrics::new(Arc::clone(&figures), me));
-    let router = start_router(&config, &registry, traffic)?;
+    let dns = crate::dns_file::open(&config.directory);
+    let router = start_router(&config, &registry, traffic, Arc::clone(&dns))?;
     let (sender, events) = mpsc::channel(QUEUE);
     let shared = Arc::new(share(&config, &place, in_pod.as_ref(), sender, &figures));
-    let consensus = start_consensus(&config, &place, &shared, engine.clone()).await?;
+    let consensus = start_consensus(&config, &place, &shared, engine.clone(), dns).await?;
     let raft = figures.raft.clone();
     consensus.on_write(move |took| raft.fsync(took));
     // A witness has no server that outlives it. It shuts down as on a host, and hands over the Raft leadership.
@@ -267,7 +269,12 @@ fn share(
     }
 }
 
-fn start_router(config: &Config, registry: &prometheus::Registry, traffic: &Handle) -> anyhow::Result<Router> {
+fn start_router(
+    config: &Config,
+    registry: &prometheus::Registry,
+    traffic: &Handle,
+    dns: Arc<DnsCache>,
+) -> anyhow::Result<Router> {
     allow_open_files();
     let _traffic = traffic.enter();
     let host = config.listen.host;
@@ -284,7 +291,7 @@ fn start_router(config: &Config, registry: &prometheus::Registry, traffic: &Hand
         max_held: HELD_MAX,
         tells_origins: config.tell_client_addresses,
     };
-    Ok(Router::start(options, registry)?)
+    Ok(Router::start_with_dns(options, registry, dns)?)
 }
 
 /// A forwarded client takes two open files; the usual limit is 1024 until a process asks for more.
@@ -300,6 +307,7 @@ async fn start_consensus(
     place: &Membership,
     shared: &Arc<Shared>,
     engine: Option<Arc<dyn DatabaseEngine>>,
+    dns: Arc<DnsCache>,
 ) -> anyhow::Result<Consensus> {
     quorum_loss::obey(config, place).await?;
     let peers = config.members.iter().filter(|member| member.id != place.id.0);
@@ -314,7 +322,7 @@ async fn start_consensus(
         listen: SocketAddr::new(config.listen.host, config.listen.peer),
         handler: Arc::new(Handler { shared: Arc::clone(shared), engine, showing: Default::default() }),
     };
-    let consensus = Consensus::start(options).await?;
+    let consensus = Consensus::start_with_dns(options, dns).await?;
     consensus.learn_addresses(&place.peers);
     if shared.consensus.set(consensus.clone()).is_err() {
         bail!("the consensus was set twice");
