@@ -274,6 +274,10 @@ rows:
     needs: [root, micromamba]
     seconds: 240
     run: chaos/data/run.sh $ENGINE test_doctor.py
+  - name: serving
+    needs: [root, micromamba]
+    seconds: 180
+    run: chaos/data/run.sh $ENGINE test_serving.py
   - name: dns-outage
     needs: [root, micromamba]
     seconds: 90

@@ -17,6 +17,20 @@ tests:
         expr: 'ALERTS{alertname="RegentNoPrimary", alertstate="firing"}'
         exp_samples:
           - { labels: 'ALERTS{alertname="RegentNoPrimary", alertstate="firing", cluster="c", namespace="shop", severity="critical"}', value: 1 }
+  - name: RegentWritesBlocked, when a primary with a lease takes no writes
+    interval: 15s
+    input_series:
+      - { series: 'regent_primary{namespace="shop",cluster="c",member="c-0"}', values: '1x48' }
+      - { series: 'regent_serving{namespace="shop",cluster="c",member="c-0"}', values: '1x8 0x40' }
+      - { series: 'regent_serving{namespace="shop",cluster="c",member="c-1"}', values: '0x48' }
+    promql_expr_test:
+      - eval_time: 2m45s
+        expr: 'ALERTS{alertname="RegentWritesBlocked", alertstate="firing"}'
+        exp_samples: []
+      - eval_time: 4m
+        expr: 'ALERTS{alertname="RegentWritesBlocked", alertstate="firing"}'
+        exp_samples:
+          - { labels: 'ALERTS{alertname="RegentWritesBlocked", alertstate="firing", cluster="c", namespace="shop", severity="critical"}', value: 1 }
   - name: RegentClusterSilent, when all agents of a cluster vanish
     interval: 15s
     input_series:

@@ -1,6 +1,7 @@
 //! JSON as Patroni's clients expect it, beside Regent's own.
 
 use regent_core::message::{Role, ServerStatus};
+use regent_core::serving::Serving;
 use regent_core::state::{HistoryEntry, SyncMode};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{EngineKind, MemberId};
@@ -50,6 +51,7 @@ pub(crate) fn member(member: &MemberView, cluster: &ClusterView, facts: &ServerF
 /// `timeline`. `role` and `lag` are Regent's: the role is `primary` where Patroni says `leader`, an unknown lag is null.
 fn cluster(view: &ClusterView) -> Value {
     let mut body = json!(view);
+    body["serving"] = json!(Serving::of(view));
     body["scope"] = json!(view.name);
     if view.paused {
         body["pause"] = json!(true);

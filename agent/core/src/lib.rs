@@ -45,6 +45,7 @@ pub mod requests;
 pub mod restore;
 pub mod server_settings;
 pub mod server_tls;
+pub mod serving;
 pub mod settings;
 pub mod standby;
 pub mod state;

@@ -52,6 +52,16 @@ reasons! {
         "Look for a frozen process or a hung disk.";
     MemberUnreachable: "The Raft leader has no recent report from this agent.",
         "Check the agent and its peer port.";
+    QuorumLost: "The agent reaches no majority of the voters, so no lease can be renewed.",
+        "Start the missing members, or repair the network. If they are permanently lost, see `regentctl recover --help`.";
+    NoPrimary: "No member runs a writable server.",
+        "Wait for the promotion. If none follows, `regentctl list` shows what prevents it.";
+    LeaseExpired: "The primary could not renew its lease.",
+        "Check the health of its server, and its connection to the other agents.";
+    CommitsWaiting: "Too few replicas acknowledge commits.",
+        "Start or repair a replica. With `strict` durability, `regentctl config set durability=sync` allows commits without one.";
+    ProbeFailing: "The primary fails a health probe, such as the test write.",
+        "Check its disk, its load and the server log.";
     ReplicaDisconnected: "A PostgreSQL replica could follow the primary, but is not streaming.",
         "Check the replication password, and read the replica's server log.";
     AgentAborted: "The agent exited with status 70, because it could not continue safely.",

@@ -161,6 +161,9 @@ pub struct MemberView {
     /// Whether its database says that it is writable, with or without a right to it.
     #[serde(default)]
     pub says_writable: bool,
+    /// Why this primary cannot take a write. An older agent does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_obstacle: Option<crate::serving::WriteObstacle>,
     /// It was primary a moment ago, and keeps no client session yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,

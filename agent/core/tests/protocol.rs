@@ -46,6 +46,8 @@ mod released_settings;
 mod replacing;
 #[path = "protocol/restoring.rs"]
 mod restoring;
+#[path = "protocol/serving_verdict.rs"]
+mod serving_verdict;
 #[path = "protocol/silence.rs"]
 mod silence;
 #[path = "protocol/support.rs"]

@@ -18,6 +18,7 @@ mod database_ca;
 mod doctor;
 mod failure;
 mod journal;
+mod list;
 mod member;
 mod notifications;
 mod passwords;
@@ -37,7 +38,6 @@ use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
-use regent_core::state::Phase;
 use tokio::signal::unix::{SignalKind, signal};
 
 use args::{Args, Command, ConfigCommand, Output, PasswordsCommand};
@@ -115,13 +115,7 @@ async fn until_ended(doing: impl Future<Output = Result<(), Failure>>, is_server
 async fn run(args: Args, client: Client) -> Result<(), Failure> {
     let output = args.output;
     match args.command {
-        Command::List { serving } => {
-            let view = client.cluster().await?;
-            let backups = if output == Output::Table { backup::line(&client).await } else { None };
-            print(output, &view, || tables::cluster(&view) + &backups.unwrap_or_default())?;
-            let serves = !serving || view.phase == Some(Phase::Serving);
-            serves.then_some(()).ok_or_else(|| Failure::Refused(format!("no writable primary: {}", view.status)))
-        }
+        Command::List { serving } => list::run(&client, serving, output).await,
         Command::History => {
             let view = client.cluster().await?;
             print(output, &view.history, || tables::history(&view))

@@ -4,6 +4,7 @@ use comfy_table::presets::NOTHING;
 use comfy_table::{Cell, CellAlignment, Color, ContentArrangement, Table};
 use regent_core::backup::BackupStatus;
 use regent_core::message::{Role, ServerStatus};
+use regent_core::serving::Serving;
 use regent_core::state::{HistoryEntry, Outcome, Phase, SyncMode};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{EngineKind, MemberId};
@@ -38,10 +39,12 @@ fn warnings(view: &ClusterView) -> String {
 /// One line about the whole.
 pub(crate) fn headline(view: &ClusterView) -> String {
     let engine = view.engine.map_or("not created", EngineKind::as_str);
+    let serving = Serving::of(view);
     let phase = match &view.phase {
         None => "no primary yet".to_owned(),
         Some(Phase::Appointed) => "appointed".to_owned(),
-        Some(Phase::Serving) => "serving".to_owned(),
+        Some(Phase::Serving) if serving.ok => "serving".to_owned(),
+        Some(Phase::Serving) => "NOT SERVING".to_owned(),
         Some(Phase::Vacated { reason, .. }) => format!("vacated: {reason}"),
     };
     let mode = match view.sync.mode {
@@ -61,7 +64,15 @@ pub(crate) fn headline(view: &ClusterView) -> String {
     if !view.status.is_empty() {
         line.push_str(&format!("\n{}", view.status));
     }
+    if !serving.ok && serving.message != view.status {
+        line.push_str(&format!("\n{}\nhint: {}", not_serving(&serving), serving.remedy));
+    }
     line
+}
+
+/// Why a write would fail, with the reason code.
+pub(crate) fn not_serving(serving: &Serving) -> String {
+    format!("no writable primary: {} [{}]", serving.message, serving.reason)
 }
 
 /// Appointments and switchovers that were given up, oldest first.

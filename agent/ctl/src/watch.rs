@@ -6,6 +6,7 @@
 use std::io::{IsTerminal, Read, Write};
 use std::time::Duration;
 
+use regent_core::serving::Serving;
 use regent_core::state::Phase;
 use regent_core::view::ClusterView;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
@@ -92,7 +93,8 @@ fn change(view: &ClusterView) -> String {
     let phase = match &view.phase {
         None => "-",
         Some(Phase::Appointed) => "appointed",
-        Some(Phase::Serving) => "serving",
+        Some(Phase::Serving) if Serving::of(view).ok => "serving",
+        Some(Phase::Serving) => "not-serving",
         Some(Phase::Vacated { .. }) => "vacated",
     };
     let members = view.members.iter().map(|member| {

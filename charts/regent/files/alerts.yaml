@@ -11,6 +11,14 @@ groups:
           summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: no writable primary"
           description: No member is writable under a lease. `regentctl list` shows why none is promoted.
           runbook: docs/operate/monitoring.md#alerts
+      - alert: RegentWritesBlocked
+        expr: max by (namespace, cluster) (regent_serving) == 0 and sum by (namespace, cluster) (regent_primary) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the primary takes no writes"
+          description: The primary holds its lease, but a write would fail or hang. `regentctl list` shows the cause.
+          runbook: docs/operate/monitoring.md#alerts
       - alert: RegentClusterSilent
         expr: >-
           count by (namespace, cluster) (last_over_time(regent_build_info[1h]))

@@ -6,7 +6,10 @@ use std::time::Duration;
 use regent_client::{Connection, Method, Reply, Request, StatusCode};
 use regent_core::backup::{BackupStatus, RestoreStatus};
 use regent_core::replies::ErrorReply;
+use regent_core::serving::Serving;
+use regent_core::view::ClusterView;
 use rustls::pki_types::ServerName;
+use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -59,7 +62,19 @@ pub enum AgentError {
 /// # Errors
 /// See [`AgentError`].
 pub async fn view(host: IpAddr, port: u16, trust: &Trust) -> Result<View, AgentError> {
-    read(host, port, trust, "/cluster").await.map(View::as_heard)
+    let view = serde_json::from_value(with_serving(read(host, port, trust, "/cluster").await?));
+    view.map(View::as_heard).map_err(|error| AgentError::Broken { address: host.to_string(), why: error.to_string() })
+}
+
+/// Adds `serving` to an older agent's reply to `GET /cluster`.
+pub(crate) fn with_serving(mut reply: Value) -> Value {
+    if reply.get("serving").is_none()
+        && let Ok(view) = ClusterView::deserialize(&reply)
+        && let Some(fields) = reply.as_object_mut()
+    {
+        fields.insert("serving".to_owned(), serde_json::json!(Serving::of(&view)));
+    }
+    reply
 }
 
 /// How the backups are, as the agent at this address knows it: that of the primary knows all.

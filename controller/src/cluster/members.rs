@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use regent_core::Reason;
+use regent_core::serving::Serving;
 use regent_core::view::VolumeView;
 use serde::Deserialize;
 
@@ -24,6 +25,9 @@ pub struct View {
     /// All members.
     #[serde(default)]
     pub members: Vec<Member>,
+    /// Whether a write would succeed; `None` if the reply was too incomplete to tell.
+    #[serde(default)]
+    pub serving: Option<Serving>,
 }
 
 /// One member.
@@ -144,13 +148,19 @@ impl View {
             answers.iter().filter_map(own).map(|member| (member.name, member.volume)).collect();
         let leads = |(pod, view): &(String, Self)| {
             let leader = view.members.iter().find(|member| Some(member.id) == view.leader);
-            (view.leader.is_some(), leader.is_some_and(|leader| leader.name == *pod))
+            // During an election, only the primary's agent knows that writes continue.
+            (leader.is_some_and(|leader| leader.name == *pod), view.not_serving().is_none(), view.leader.is_some())
         };
         let (_, mut best) = answers.into_iter().max_by_key(leads)?;
         for member in &mut best.members {
             member.volume = volumes.get(&member.name).copied().flatten();
         }
         Some(best)
+    }
+
+    /// Why a write would fail.
+    pub(crate) fn not_serving(&self) -> Option<&Serving> {
+        self.serving.as_ref().filter(|serving| !serving.ok)
     }
 
     /// Whether the pod of this name has the appointed member.
@@ -246,7 +256,7 @@ mod tests {
             member(3, "stopped"),
             member(10, "streaming"),
         ];
-        View { leader, primary: Some(primary), members, life: 0, kept_by: None }
+        View { leader, primary: Some(primary), members, life: 0, kept_by: None, serving: None }
     }
 
     #[test]

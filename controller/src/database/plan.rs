@@ -16,7 +16,7 @@ use super::storage::{retained, size};
 use super::template::{Made, Others, Shape};
 use super::tune::Tuned;
 use super::upgrade::postgres;
-use super::{passwords, proxy, restore, rollout, scale, switchover, witness};
+use super::{passwords, proxy, restore, rollout, scale, serving, switchover, witness};
 use crate::cluster::members::View;
 use crate::cluster::objects::{Kind, Object};
 use crate::names::ClusterName;
@@ -234,7 +234,7 @@ pub fn plan(database: &Database, seen: &ObservedState, now: &str) -> Plan {
     let counts = |reason: &str| REFUSALS.contains(&reason) || reason == postgres::UPGRADING;
     let refused = settled.as_ref().err().is_some_and(|(reason, _)| counts(reason));
     let findings = [
-        ("Serving", serving(database, seen)),
+        ("Serving", serving::finding(database, seen)),
         ("Redundant", redundant(database, seen, copies)),
         ("Settled", settled),
         ("Recoverable", catalog::recoverable(database, seen, at)),
@@ -261,7 +261,7 @@ pub fn plan(database: &Database, seen: &ObservedState, now: &str) -> Plan {
         version: course.tag,
         data_version: rollout::data_version(database, seen),
         upgrade: course.told,
-        serving: seen.view.as_ref().and_then(server).unwrap_or("none").to_owned(),
+        serving: seen.view.as_ref().and_then(serving::pod).unwrap_or("none").to_owned(),
         copies: format!("{copies}/{}", if spec.running { spec.members } else { 0 }),
         says: says.unwrap_or_default(),
         binding: seen.told.contains_key(&Account::Application).then(|| Binding { name: connection::name(name(database)) }),
@@ -358,7 +358,7 @@ fn shape(database: &Database, seen: &ObservedState, version: &str) -> Shape {
     Shape { version: version.to_owned(), storage, members, others, from, older, had, own_user, keeps_account, has_witness }
 }
 
-/// The pod that takes writes.
+/// The primary's pod, while its server runs. [`serving::pod`] tells whether it takes writes.
 pub(super) fn server(view: &View) -> Option<&str> {
     let primary = view.members.iter().find(|member| Some(member.id) == view.primary)?;
     (primary.state == "running").then_some(primary.name.as_str())
@@ -368,26 +368,6 @@ pub(super) fn server(view: &View) -> Option<&str> {
 pub(super) fn copies_of(view: &View) -> impl Iterator<Item = &str> {
     let replicas = view.members.iter().filter(|member| member.state == "streaming").map(|member| member.name.as_str());
     replicas.chain(server(view))
-}
-
-fn serving(database: &Database, seen: &ObservedState) -> Finding {
-    if !database.spec.running {
-        return Err(("Sleeping", "the database is stopped: set running: true to start it".to_owned()));
-    }
-    if seen.view.as_ref().and_then(server).is_some() {
-        return Ok(());
-    }
-    match (&seen.trouble, &seen.view) {
-        (Some(trouble), _) => Err(("PodFails", trouble.clone())),
-        (None, None) => Err(("Starting", "no agent answers yet".to_owned())),
-        (None, Some(_)) => Err((
-            "NoPrimary",
-            format!(
-                "no primary accepts writes: for the cause, run kubectl exec {}-0 -c regent-agent -- /regentctl list",
-                name(database)
-            ),
-        )),
-    }
 }
 
 fn redundant(database: &Database, seen: &ObservedState, copies: usize) -> Finding {
@@ -523,7 +503,7 @@ impl Plan {
         if let Some(settled) = self.status.conditions.iter_mut().find(|condition| condition.type_ == "Settled") {
             *settled = condition("Settled", Err(("Refused", what.to_owned())), &known, now);
         }
-        let serving = self.status.conditions.iter().find(|condition| condition.reason == "NoPrimary");
+        let serving = self.status.conditions.iter().find(|condition| serving::is_outage(condition));
         self.status.says = serving.map_or_else(|| what.to_owned(), |serving| format!("{}; {what}", serving.message));
         // One that fails again and again is tried less and less often.
         self.again = pause(&self.status.conditions, now.parse().unwrap_or(Timestamp::UNIX_EPOCH));

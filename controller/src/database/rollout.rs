@@ -7,7 +7,7 @@ use super::observed::ObservedState;
 use super::plan::{Finding, Step, copies_of, name, server};
 use super::upgrade::postgres;
 use super::window::Window;
-use super::{scale, template, upgrade, witness};
+use super::{scale, serving, template, upgrade, witness};
 
 /// Annotation: pods are replaced although others lack their data, for the generation of the object that it names.
 pub(super) const ANYWAY: &str = "regent.dev/replace-anyway";
@@ -183,11 +183,11 @@ fn missing_beside(database: &Database, seen: &ObservedState, number: i32) -> Vec
     let spare = usize::try_from((pods - 1) / 2 - 1).unwrap_or(0);
     let said = database.metadata.annotations.as_ref().and_then(|all| all.get(ANYWAY));
     let anyway = said.and_then(|word| word.parse().ok()).is_some_and(|word: i64| Some(word) == database.metadata.generation);
-    if serves(seen) && missing.len() > spare && !anyway { missing } else { Vec::new() }
+    if primary_runs(seen) && missing.len() > spare && !anyway { missing } else { Vec::new() }
 }
 
-/// That no agent answers may be the controller's own trouble.
-fn serves(seen: &ObservedState) -> bool {
+/// That no agent answers may be the controller's own trouble. A primary that takes no writes may be riding out a stall.
+fn primary_runs(seen: &ObservedState) -> bool {
     seen.view.as_ref().map_or(seen.has_primary, |view| server(view).is_some())
 }
 
@@ -212,7 +212,7 @@ pub(super) fn held_up(database: &Database, seen: &ObservedState) -> Option<Strin
 pub(super) fn way(database: &Database, seen: &ObservedState, made_of: &str, partition: i32) -> Option<Step> {
     let (set, view) = seen.set.as_ref().zip(seen.view.as_ref()).filter(|_| database.spec.running)?;
     let number = |pod: &str| pod.strip_prefix(name(database))?.strip_prefix('-')?.parse::<i32>().ok();
-    let pod = server(view)?;
+    let pod = serving::pod(view)?;
     let own = number(pod).filter(|own| *own >= partition)?;
     // What an older controller has made may be the same.
     let begins = set.made_of.contains('/') && !template::same_pods(&set.made_of, made_of);
@@ -237,7 +237,7 @@ fn is_down(database: &Database, seen: &ObservedState, now: &str) -> bool {
     let since = since.and_then(|condition| condition.last_transition_time.parse::<Timestamp>().ok());
     let now = now.parse::<Timestamp>().ok();
     let long = since.zip(now).is_some_and(|(since, now)| now.as_second() - since.as_second() >= DOWN);
-    long && !serves(seen)
+    long && seen.view.as_ref().map_or(!seen.has_primary, serving::has_no_primary)
 }
 
 // === impl RolloutPlan ===

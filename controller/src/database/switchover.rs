@@ -98,7 +98,14 @@ mod tests {
     fn with_primary(primary: u64) -> ObservedState {
         let state = |id| if id == primary { "running" } else { "streaming" };
         let member = |id| Member { id, name: format!("shop-{id}"), state: state(id).to_owned(), ..Member::default() };
-        let view = View { leader: Some(0), primary: Some(primary), life: 0, kept_by: None, members: vec![member(0), member(1)] };
+        let view = View {
+            leader: Some(0),
+            primary: Some(primary),
+            life: 0,
+            kept_by: None,
+            serving: None,
+            members: vec![member(0), member(1)],
+        };
         ObservedState { view: Some(view), ..ObservedState::default() }
     }
 

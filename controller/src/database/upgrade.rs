@@ -17,7 +17,7 @@ use regent_core::versions::{Version, by_way_of};
 use super::backup::catalog;
 use super::kind::{Database, Upgrade};
 use super::observed::ObservedState;
-use super::plan::{Step, copies_of, name, server};
+use super::plan::{Step, copies_of, name};
 use super::rollout::{RolloutPlan, refused, same_series, waits};
 use super::{restore, scale};
 
@@ -113,7 +113,7 @@ fn stage(database: &Database, seen: &ObservedState, change: Change<'_>, upgrade:
 /// No server has the new series yet.
 fn begins(database: &Database, seen: &ObservedState, wanted: &str, decided: bool, upgrade: &Upgrade) -> Stage {
     let (spec, waits) = (&database.spec, |words: String| Stage::Waits(format!("the upgrade to {wanted} is waiting: {words}")));
-    let Some(view) = seen.view.as_ref().filter(|view| server(view).is_some()) else {
+    let Some(view) = seen.view.as_ref().filter(|view| !super::serving::has_no_primary(view)) else {
         // It was taken back too late: these servers never start again.
         return if has_gone(seen, "") { Stage::Goes } else { waits("there is no primary".to_owned()) };
     };

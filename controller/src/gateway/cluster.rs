@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::access;
 use crate::client::call;
-use crate::cluster::agents::{AgentError, CHANGE_TIMEOUT};
+use crate::cluster::agents::{AgentError, CHANGE_TIMEOUT, with_serving};
 use crate::database::audit::now_ms;
 use crate::database::observe::Reach;
 use crate::database::template::MAKER;
@@ -97,10 +97,14 @@ impl Cluster {
         }
         query.insert(ON_BEHALF_OF.to_owned(), json!(caller.name));
         let pairs = query.iter().map(|(name, value)| (name, value.as_str().unwrap_or_default()));
+        let is_status = path == "/cluster";
         let path = format!("{path}?{}", form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish());
         let is_change = head.method != Method::GET;
         let request = Request { method: head.method.clone(), body: is_change.then_some(body), ..Request::get(&path) };
         match self.reach.send(pod, request, if is_change { CHANGE_TIMEOUT } else { READ_TIMEOUT }).await {
+            Ok(answer) if is_status && let Ok(view) = answer.json() => {
+                Ok(reply(answer.status, "application/json", with_serving(view).to_string()))
+            }
             Ok(answer) => Ok(reply(answer.status, "application/json", answer.body)),
             Err(error @ (AgentError::Broken { .. } | AgentError::Timeout(_))) if is_change => {
                 Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, &error.to_string(), "check whether the request took effect"))

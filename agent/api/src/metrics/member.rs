@@ -3,6 +3,7 @@
 use prometheus::{Error, GaugeVec, IntGauge, IntGaugeVec, Registry};
 use regent_core::EngineKind;
 use regent_core::message::{Role, ServerStatus};
+use regent_core::serving::Serving;
 use regent_core::state::SyncMode;
 use regent_core::view::{ClusterView, MemberView};
 
@@ -35,6 +36,8 @@ pub struct MemberMetrics {
     sync_mode: IntGaugeVec,
     paused: IntGauge,
     has_primary: IntGauge,
+    serving: GaugeVec,
+    not_serving: IntGaugeVec,
     rejoin_progress: GaugeVec,
     errors: IntGaugeVec,
     report_age: GaugeVec,
@@ -84,6 +87,16 @@ impl MemberMetrics {
                 registry,
                 "regent_has_primary",
                 "Whether the cluster has a primary that has not stepped down.",
+            )?,
+            serving: optional(
+                "regent_serving",
+                "Whether a write to the cluster would succeed; absent if this agent cannot tell.",
+            )?,
+            not_serving: int_gauges(
+                registry,
+                "regent_not_serving",
+                "Why a write would fail; absent while serving.",
+                &["reason"],
             )?,
             rejoin_progress: optional("regent_rejoin_progress_ratio", "Progress of the running clone; absent without one.")?,
             errors: int_gauges(
@@ -138,6 +151,18 @@ impl MemberMetrics {
             self.slots.with_label_values(&[slot.name.as_str(), active]).set(slot.kept_bytes as f64);
         }
         self.observe_sync(cluster);
+        self.observe_serving(member, cluster);
+    }
+
+    fn observe_serving(&self, member: &MemberView, cluster: &ClusterView) {
+        // A scrape is answered from memory, and other followers do not get the primary's reports.
+        let is_informed = cluster.primary == Some(member.id) || cluster.leader.is_none_or(|leader| leader == member.id);
+        let serving = is_informed.then(|| Serving::of(cluster));
+        optional(&self.serving, serving.as_ref().map(|serving| f64::from(serving.ok)));
+        self.not_serving.reset();
+        if let Some(serving) = serving.filter(|serving| !serving.ok) {
+            self.not_serving.with_label_values(&[&serving.reason]).set(1);
+        }
     }
 
     fn observe_sync(&self, cluster: &ClusterView) {

@@ -50,6 +50,7 @@ impl Member {
             version: self.version.clone(),
             warnings: self.sync.warnings(),
             memory: self.record.memory(),
+            write_obstacle: self.write_obstacle(now),
             trouble: self.words(),
             // Data that were there and are gone count like data that are wrong: the member must leave the set first.
             // So do data of which nobody can say whose they are.

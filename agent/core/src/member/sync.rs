@@ -15,6 +15,7 @@ mod backlog;
 mod commit_throttle;
 mod degradation;
 mod members;
+mod write_obstacle;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

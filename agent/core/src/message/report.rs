@@ -50,6 +50,9 @@ pub struct Report {
     pub version: String,
     /// Why it cannot be appointed or is not healthy, in words; empty when all is well.
     pub trouble: String,
+    /// Why this primary cannot take a write. An older agent does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_obstacle: Option<crate::serving::WriteObstacle>,
     /// Its data must be copied anew; it waits until it has left the sync set.
     pub wants_reclone: bool,
     /// What goes with these data and the primary never had, bytes (PostgreSQL) or transactions; `None`: not known, or nothing

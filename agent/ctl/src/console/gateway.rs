@@ -6,6 +6,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hyper::{Method, StatusCode};
 use regent_access::{Identity, Role};
+use regent_core::serving::Serving;
 use regent_core::view::ClusterView;
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -67,13 +68,14 @@ impl Gateway {
         if path != "/cluster" {
             return reply.await;
         }
-        let (status, reply) = timeout(STATUS, reply)
+        let (status, mut reply) = timeout(STATUS, reply)
             .await
             .map_err(|_| Failure::Unreachable(format!("{address}: no answer within {STATUS:?}")))??;
+        let Some(view) = ClusterView::deserialize(&reply).ok().filter(|_| reply.is_object()) else { return Ok((status, reply)) };
+        // An older agent does not send it.
+        reply["serving"] = serde_json::json!(Serving::of(&view));
         // Only a member with a leader knows the current membership.
-        if let Some(view) =
-            ClusterView::deserialize(&reply).ok().filter(|view| view.leader.is_some() && view.name == self.cluster)
-        {
+        if view.leader.is_some() && view.name == self.cluster {
             self.agents.send_replace(agents(&view));
         }
         Ok((status, reply))

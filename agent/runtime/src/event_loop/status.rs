@@ -8,6 +8,7 @@ use std::time::Duration;
 use regent_core::compat::SILENT;
 use regent_core::member::Record;
 use regent_core::message::{Report, Role, ServerStatus};
+use regent_core::serving::WriteObstacle;
 use regent_core::settings::DEFAULT_BACKLOG_MS;
 use regent_core::state::Phase;
 use regent_core::view::{ClusterView, MemberView, SyncView};
@@ -16,6 +17,7 @@ use regent_node::clock;
 
 use super::{Event, Runtime};
 
+const WRITE_PROBE: &str = "write";
 /// How old a picture may be.
 const PICTURE: Duration = Duration::from_millis(100);
 /// A follower asks the leader for its picture this often, while somebody looks.
@@ -37,6 +39,12 @@ impl Runtime {
     /// Adds what the tasks around the loop know: the leader is told the same as whoever asks this member.
     pub(crate) fn complete(&self, report: &mut Report) {
         report.trouble = self.shared.conditions.beside(std::mem::take(&mut report.trouble));
+        // A full connection table does not stop the sessions that exist.
+        let failed =
+            self.probes.get(WRITE_PROBE).is_some_and(|probe| !probe.ok && !Reason::TooManyConnections.is_in(&probe.error));
+        if failed && self.member.is_serving() {
+            report.write_obstacle.get_or_insert(WriteObstacle::WriteProbe);
+        }
         report.verify = self.shared.verify.view(report.role);
         report.certificate = self.shared.certificate();
         report.capture = self.shared.changes.view();
@@ -118,6 +126,7 @@ impl Runtime {
                 }
                 view.role = role_of(id, report, state);
                 view.writable = view.role == Role::Primary && state.names(id, state.epoch) && report.vacated < state.epoch;
+                view.writable &= !matches!(report.write_obstacle, Some(WriteObstacle::NoLease | WriteObstacle::ReadOnly));
                 let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
                 view.age_ms = Some(age_ms);
                 let granted = coordinator.granted_left(now).filter(|_| state.names(id, state.epoch));
@@ -209,6 +218,10 @@ impl Runtime {
 
     /// Renews the picture that API requests are answered from.
     pub(crate) fn picture(&mut self, now: Clocks) {
+        if !self.member.is_serving() {
+            // Its result would say nothing about this member's next epoch as the primary.
+            self.probes.remove(WRITE_PROBE);
+        }
         let changed = self.member.role() != self.shared.snapshot.read().map_or(Role::Detached, |shot| shot.0.role);
         if !changed && self.wanted.is_some_and(|at| now.at_most_since(at) < PICTURE) {
             return;
@@ -330,6 +343,7 @@ fn view_of(id: MemberId, report: &Report, state: &ClusterState, base: Option<&Po
         lease_ms: None,
         writable: report.role == Role::Primary && primary && report.epoch == state.epoch && report.vacated < state.epoch,
         says_writable: false,
+        write_obstacle: report.write_obstacle,
         draining: report.draining,
         in_sync_set: state.sync.members.contains(&id),
         leader: false,

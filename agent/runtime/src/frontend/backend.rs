@@ -2,6 +2,7 @@
 
 mod members;
 mod primary;
+mod recheck;
 mod settings;
 
 use std::net::SocketAddr;
@@ -172,7 +173,7 @@ impl Backend for AgentBackend {
             let alone = view.members.len() < 2 || self.shared.cut_off.load(Ordering::Relaxed);
             let leads = view.leader == Some(me);
             if alone || (leads && heard(&view, me)) || Instant::now() >= until {
-                return view;
+                return recheck::primary(&self.shared, view).await;
             }
             if let Some(leader) = view.leader.filter(|_| !leads)
                 && let Some(told) = self.cluster_of(leader).await
@@ -180,7 +181,7 @@ impl Backend for AgentBackend {
                 && !view.is_newer(&told)
                 && heard(&told, leader)
             {
-                return with_own(told, &view, me);
+                return recheck::primary(&self.shared, with_own(told, &view, me)).await;
             }
             sleep(LOOK).await;
         }

@@ -16,6 +16,7 @@ use crate::database::kind::{Database, Engine, Upgrade};
 use crate::database::observed::ObservedState;
 use crate::database::plan::{Step, copies_of, name, server};
 use crate::database::rollout::{RolloutPlan, data_version, is_between, refused, same_series, waits};
+use crate::database::serving;
 use crate::database::{restore, scale};
 
 /// Reason: a member works on the data.
@@ -156,7 +157,7 @@ fn stage(database: &Database, seen: &ObservedState, change: Change<'_>, upgrade:
             name(database),
             restore::next(database, "done")
         )),
-        Some(view) if server(view).is_some() && copies_of(view).count() >= all => {
+        Some(view) if serving::pod(view).is_some() && copies_of(view).count() >= all => {
             Stage { is_tried: true, step: None, why: ("RollingOut", first_words(&last_of(database, seen), upgrade)) }
         }
         Some(view) if server(view).is_some() => waits("not all members have caught up"),

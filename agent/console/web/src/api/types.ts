@@ -32,6 +32,8 @@ export interface ClusterView {
   leader: number | null;
   kept_by?: number;
   phase: "appointed" | "serving" | { vacated: object } | null;
+  /** Both gateways add it to the reply of an older agent. */
+  serving: { ok: boolean; reason: string; message: string; remedy: string };
   paused: boolean;
   sync: { mode: "sync" | "degraded" | "async" | "outside"; required_acks: number; members: number[]; attached?: number };
   members: MemberView[];

@@ -6,20 +6,21 @@ type Health = [tone: Tone, title: string, detail: string];
 
 export function health({ view, primary, members, stale, at, now }: Cluster): Health {
   if (stale) return ["bad", "Status unknown", `No member answers. The last reply arrived ${ago(at, now)}.`];
-  if (view.leader === null)
-    return ["bad", "No quorum", "No reachable member has a Raft leader. Without a majority, every server is fenced."];
+  // The primary's own agent knows first, unless it is cut off from a quorum that the others still have.
+  const own = primary?.own?.serving;
+  const verdict = own && (view.serving.ok || view.leader === null) && own.reason !== "QuorumLost" ? own : view.serving;
+  const cause = `Writes fail: ${verdict.message}. ${verdict.remedy}`;
+  if (verdict.reason === "QuorumLost") return ["bad", "No quorum", cause];
   if (view.handed_over) return ["info", "Handed over", view.status];
   if (view.primary === EXTERNAL) return [members.every(isHealthy) ? "info" : "warn", "Standby", view.status];
   if (primary?.unreachable)
     return ["bad", "Primary unreachable", `${primary.name} does not answer the console. Regent reports: ${view.status}`];
   if (view.switchover !== null) return ["info", "Switchover in progress", view.switchover];
-  if (view.phase !== "serving" || !primary?.writable) return ["bad", "No writable primary", view.status];
+  if (verdict.reason === "CommitsWaiting") return ["bad", "Commits are waiting", cause];
+  if (!verdict.ok || !primary) return ["bad", "No writable primary", cause];
   const serving = `${primary.name} is the primary.`;
   if (view.sync.mode === "degraded")
     return ["warn", "Replication degraded", `${serving} Commits wait for no replica, so failover is not possible.`];
-  if (view.sync.mode === "sync" && (primary.own?.sync.attached ?? Infinity) < view.sync.required_acks) {
-    return ["bad", "Commits are waiting", `${serving} Too few replicas are connected to acknowledge commits.`];
-  }
   const unhealthy = members.filter((member) => !isHealthy(member)).map(({ name }) => name);
   if (unhealthy.length) return ["warn", "Needs attention", `${serving} Not healthy: ${unhealthy.join(", ")}.`];
   if (view.paused) return ["warn", "Maintenance mode", `${serving} Automatic failover is paused.`];

@@ -1,14 +1,16 @@
 //! Checks that the cluster accepts writes, and would do so after the loss of any one member.
 
 use regent_core::message::{Role, ServerStatus};
+use regent_core::serving::Serving;
 use regent_core::settings::Durability;
-use regent_core::state::{Phase, SyncMode};
+use regent_core::state::SyncMode;
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Reason, versions};
 
 use super::{START_AGENT, Verdicts, is_standby, is_witness, remedy_for, span};
 use crate::doctor::facts::{Fact, Facts, Missing};
 use crate::doctor::report::{Status, Verdict, failed, ok, skipped, unknown, warning};
+use crate::tables::not_serving;
 
 /// The threshold of the alert `RegentReplicationLag`.
 const LAG_MAX_MS: u64 = 30_000;
@@ -18,18 +20,20 @@ const LOOK_UP: &str = "Look up the message in docs/troubleshoot/members.md, and 
 pub(super) fn primary(facts: &Facts, view: &ClusterView) -> Verdicts {
     let writers = facts.members().filter(|member| facts.own(member).is_ok_and(|own| own.says_writable));
     let writers: Vec<&str> = writers.map(|member| member.name.as_str()).collect();
-    let serving = facts.members().find(|member| Some(member.id) == view.primary && view.phase == Some(Phase::Serving));
-    Ok(vec![match serving {
+    let serving = Serving::of(view);
+    let refuses = |serving: &Serving| failed(not_serving(serving), remedy_for(&format!("[{}]", serving.reason), LOOK_UP));
+    Ok(vec![match facts.members().find(|member| serving.ok && Some(member.id) == view.primary) {
         _ if writers.len() > 1 => failed(
             format!("several servers report that they are writable: {}", writers.join(", ")),
             "Run doctor again, because a switchover can look like this. If it persists, stop the server that is not the primary.",
         ),
         _ if is_standby(view) => skipped(format!("this is a standby cluster: {}", view.status)),
-        Some(primary) if view.leader.is_some() && facts.own(primary)?.writable => ok(format!("{} accepts writes", primary.name)),
-        _ => failed(
-            format!("no writable primary: {}", view.status),
-            "See the section No primary in docs/troubleshoot/symptoms.md.",
-        ),
+        // The primary's own agent must agree, because the leader's report of it may be old.
+        Some(primary) => match Serving::of(facts.of(primary, |agent| &agent.cluster)?) {
+            own if own.ok => ok(format!("{} accepts writes", primary.name)),
+            own => refuses(&own),
+        },
+        None => refuses(&serving),
     }])
 }
 

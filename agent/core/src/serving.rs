@@ -1,0 +1,118 @@
+//! Decides whether a write would succeed now. `regentctl`, the API, the metrics, the console and the controller all ask here.
+//!
+//! Neither the committed phase nor the role answers that: both outlive the quorum and the lease.
+
+use serde::{Deserialize, Serialize};
+
+use crate::Reason;
+use crate::message::ServerStatus;
+use crate::state::{Phase, SyncMode};
+use crate::view::{ClusterView, MemberView};
+
+/// Whether a write would succeed. If so, the texts are empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Serving {
+    /// Whether a write would succeed.
+    pub ok: bool,
+    /// The code of a [`Reason`]. It is text, because a newer agent may know more codes.
+    pub reason: String,
+    /// The cause.
+    pub message: String,
+    /// The operator's next step.
+    pub remedy: String,
+}
+
+/// Why a primary cannot take a write, according to its own agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum WriteObstacle {
+    /// It has no unexpired lease of the newest epoch.
+    NoLease,
+    /// A planned demotion is running.
+    Demoting,
+    /// The server says that it is read-only.
+    ReadOnly,
+    /// Too few replicas acknowledge.
+    CommitsWait,
+    /// The last test write failed.
+    WriteProbe,
+    /// One that only a newer agent knows.
+    #[serde(other)]
+    Other,
+}
+
+type Verdict = Result<(), (Reason, String)>;
+
+impl Serving {
+    /// Judges one agent's view, which may come from an older release.
+    #[must_use]
+    pub fn of(view: &ClusterView) -> Self {
+        let (reason, message) = match check_cluster(view) {
+            // Also without a Raft leader, because a lease outlasts an election.
+            Ok(()) => return Self { ok: true, ..Self::default() },
+            Err(_) if view.leader.is_none() && view.primary.is_some() => {
+                (Reason::QuorumLost, "quorum is lost: no majority of the agents is connected".to_owned())
+            }
+            Err(cause) => cause,
+        };
+        let remedy = Reason::CATALOG.iter().find(|(known, ..)| *known == reason).map_or("", |(.., next_step)| next_step);
+        Self { ok: false, reason: reason.code().to_owned(), message, remedy: remedy.to_owned() }
+    }
+
+    /// The reason, if there is one and this release knows it.
+    #[must_use]
+    pub fn cause(&self) -> Option<Reason> {
+        Reason::CATALOG.iter().map(|(reason, ..)| *reason).find(|reason| reason.code() == self.reason)
+    }
+}
+
+fn check_cluster(view: &ClusterView) -> Verdict {
+    let selected = view.primary.filter(|_| view.phase == Some(Phase::Serving));
+    let Some(primary) = view.members.iter().find(|member| Some(member.id) == selected) else {
+        return Err((Reason::NoPrimary, view.status.clone()));
+    };
+    check_primary(primary)?;
+    if primary.write_obstacle == Some(WriteObstacle::CommitsWait) || lacks_replicas(view) {
+        return Err((Reason::CommitsWaiting, format!("commits on {} wait for replicas", primary.name)));
+    }
+    Ok(())
+}
+
+fn check_primary(primary: &MemberView) -> Verdict {
+    let fail = |reason, what: &str| Err((reason, format!("the primary {} {what}", primary.name)));
+    let never_reported = primary.server == ServerStatus::Unknown && primary.age_ms.is_none();
+    if never_reported || Reason::MemberUnreachable.is_in(&primary.why_not) {
+        return fail(Reason::MemberUnreachable, "does not report its status");
+    }
+    match primary.write_obstacle {
+        Some(WriteObstacle::NoLease) => fail(Reason::LeaseExpired, "has no valid lease"),
+        Some(WriteObstacle::Demoting) => fail(Reason::NoPrimary, "is stepping down"),
+        _ if let Some(reason) = failing_probe(primary) => {
+            fail(reason, format!("fails a health probe: {}", primary.why_not).trim_end_matches([':', ' ']))
+        }
+        None | Some(WriteObstacle::CommitsWait) if primary.writable && primary.server == ServerStatus::Running => Ok(()),
+        _ => fail(Reason::NoPrimary, "is not writable"),
+    }
+}
+
+fn failing_probe(primary: &MemberView) -> Option<Reason> {
+    let why = &primary.why_not;
+    // An older agent reports a failed test write only in words.
+    let write_fails = primary.write_obstacle == Some(WriteObstacle::WriteProbe)
+        || why.contains("write probe: ")
+        || Reason::ServerLocked.is_in(why);
+    let causes = [Reason::DiskFull, Reason::DiskFailed, Reason::ServerLocked, Reason::XidWraparound];
+    let cause = causes.into_iter().find(|reason| reason.is_in(why)).unwrap_or(Reason::ProbeFailing);
+    (write_fails || primary.server == ServerStatus::Unhealthy).then_some(cause)
+}
+
+/// Only the primary's own view counts its replicas. In another one, a replica may be streaming unless it is known to be down.
+fn lacks_replicas(view: &ClusterView) -> bool {
+    let is_down = |member: &&MemberView| {
+        matches!(member.server, ServerStatus::Stopped | ServerStatus::Recloning) && view.sync.members.contains(&member.id)
+    };
+    let at_most = view.sync.members.len().saturating_sub(view.members.iter().filter(is_down).count()) as u64;
+    view.sync.mode == SyncMode::Sync && view.sync.attached.unwrap_or(at_most) < u64::from(view.sync.required_acks)
+}

@@ -1,0 +1,61 @@
+//! "Serving" means that a write would succeed.
+
+use regent_core::message::{Role, ServerStatus};
+use regent_core::serving::{Serving, WriteObstacle};
+use regent_core::state::{Phase, SyncMode};
+use regent_core::view::{ClusterView, MemberView, SyncView};
+
+use super::support::{A, B, C, at, promoted};
+
+/// The reason code for a healthy cluster after `change`.
+fn reason(change: impl FnOnce(&mut ClusterView)) -> String {
+    let member = |id, role| MemberView { id, role, server: ServerStatus::Running, writable: id == A, ..MemberView::default() };
+    let mut view = ClusterView {
+        primary: Some(A),
+        phase: Some(Phase::Serving),
+        leader: Some(B),
+        sync: SyncView { required_acks: 1, members: vec![B, C], ..SyncView::default() },
+        members: vec![member(A, Role::Primary), member(B, Role::Replica), member(C, Role::Replica)],
+        ..ClusterView::default()
+    };
+    change(&mut view);
+    let serving = Serving::of(&view);
+    assert_eq!((serving.reason.is_empty(), serving.remedy.is_empty()), (serving.ok, serving.ok));
+    serving.reason
+}
+
+#[test]
+fn an_election_or_the_loss_of_spare_replicas_is_no_outage() {
+    assert_eq!(reason(|view| view.leader = None), "");
+    assert_eq!(reason(|view| view.members[1].server = ServerStatus::Stopped), "");
+    assert_eq!(reason(|view| (view.sync.mode, view.sync.attached) = (SyncMode::Degraded, Some(0))), "");
+}
+
+#[test]
+fn the_primarys_own_evidence_beats_its_role() {
+    for (obstacle, expected) in [
+        (WriteObstacle::NoLease, "LeaseExpired"),
+        (WriteObstacle::CommitsWait, "CommitsWaiting"),
+        (WriteObstacle::WriteProbe, "ProbeFailing"),
+        (WriteObstacle::Demoting, "NoPrimary"),
+        (WriteObstacle::ReadOnly, "NoPrimary"),
+        (WriteObstacle::Other, "NoPrimary"),
+    ] {
+        assert_eq!(reason(|view| view.members[0].write_obstacle = Some(obstacle)), expected);
+        assert_eq!(reason(|view| (view.leader, view.members[0].write_obstacle) = (None, Some(obstacle))), "QuorumLost");
+    }
+    assert_eq!(promoted().member.report(at(600_000)).write_obstacle, Some(WriteObstacle::NoLease));
+}
+
+#[test]
+fn the_views_of_older_agents_are_judged() {
+    let with_words = |words: &str| reason(|view| words.clone_into(&mut view.members[0].why_not));
+    assert_eq!(with_words("silent for 9000 ms"), "MemberUnreachable");
+    assert_eq!(with_words("write probe: timeout"), "ProbeFailing");
+    assert_eq!(with_words("write probe: no space [DiskFull]"), "DiskFull");
+    assert_eq!(with_words("the archive fails [WalArchiveFailing]"), "");
+    assert_eq!(reason(|view| (view.leader, view.members[0].writable) = (None, false)), "QuorumLost");
+    assert_eq!(reason(|view| view.sync.attached = Some(0)), "CommitsWaiting");
+    assert_eq!(reason(|view| view.members[1..].iter_mut().for_each(|one| one.server = ServerStatus::Stopped)), "CommitsWaiting");
+    assert_eq!(reason(|view| *view = ClusterView::default()), "NoPrimary");
+}

@@ -1,0 +1,24 @@
+//! Confirms with the primary that it cannot take writes, before the API says so.
+
+use std::time::Duration;
+
+use regent_core::Reason;
+use regent_core::message::{PeerReply, PeerRequest};
+use regent_core::view::ClusterView;
+
+use crate::shared::Shared;
+
+const TIMEOUT: Duration = Duration::from_millis(250);
+
+/// A new primary's first report precedes its replicas. Without this, a check right after a switchover would fail until the next one.
+pub(super) async fn primary(shared: &Shared, mut view: ClusterView) -> ClusterView {
+    let id = view.primary.filter(|id| *id != shared.me);
+    if let Some(primary) = view.members.iter_mut().find(|member| Some(member.id) == id)
+        && primary.write_obstacle.is_some()
+        && !Reason::MemberUnreachable.is_in(&primary.why_not)
+        && let Ok(PeerReply::Member(own)) = shared.consensus().call(primary.id, PeerRequest::MemberStatus, TIMEOUT).await
+    {
+        (primary.write_obstacle, primary.writable) = (own.write_obstacle, own.writable);
+    }
+    view
+}
