@@ -12,6 +12,8 @@ COPY --from=node /usr/local/ /opt/node/
 ENV PATH=$PATH:/opt/node/bin
 WORKDIR /source
 COPY . .
+# The context has no .git, so pass --build-arg REGENT_COMMIT="$(git rev-parse HEAD)".
+ARG REGENT_COMMIT=
 RUN chaos/kube/image.sh ${TARGETARCH:+--arch "$TARGETARCH"} --root /image
 
 FROM scratch

@@ -44,7 +44,7 @@ if [ -d "$built/deps" ] && [ -d "$built/.fingerprint" ]; then
   cp -a "$built/build" "$built/.fingerprint" "$work/target/debug/"
 fi
 # As the checkout's tests are built: other features would mean other libraries.
-(cd "$work/source" && env -u CARGO_MAKEFLAGS CARGO_TARGET_DIR="$work/target" CARGO_INCREMENTAL=0 \
+(cd "$work/source" && env -u CARGO_MAKEFLAGS CARGO_TARGET_DIR="$work/target" CARGO_INCREMENTAL=0 REGENT_COMMIT="$commit" \
   cargo test --quiet --workspace --locked --no-run --test bad_input --test regentctl) >&2 9>&-
 mkdir "$work/programs"
 cp "$work/target/debug/regent" "$work/target/debug/regentctl" "$work/programs/"

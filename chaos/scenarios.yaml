@@ -169,6 +169,10 @@ rows:
   - name: upgrade/agents
     seconds: 360
     run: regent-chaos upgrade --engine $ENGINE --profile slow --from dd0d4de
+  - name: upgrade/builds
+    needs: [root, micromamba]
+    seconds: 360
+    run: chaos/data/run.sh $ENGINE test_builds.py
   - name: upgrade/mysql-8.4
     engines: [mysql]
     needs: [root, micromamba]

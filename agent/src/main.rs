@@ -18,9 +18,11 @@ use regent_node::server::temporary;
 use regent_node::{config, logs, pod, setup};
 use regent_supervisor::{Namespace, Options};
 
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
+
 /// Run MySQL, MariaDB or PostgreSQL with automatic failover.
 #[derive(Parser)]
-#[command(version, long_about = None)]
+#[command(version = VERSION, long_about = None)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -246,6 +248,7 @@ impl Command {
 }
 
 fn main() -> ExitCode {
+    regent_sys::build::set_commit(env!("BUILD_COMMIT"));
     if let Some(code) = regent_supervisor::main_if_internal(std::env::args_os()) {
         return code;
     }

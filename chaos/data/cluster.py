@@ -79,6 +79,14 @@ class Member:
             self.process.wait(120)
             self.process = None
 
+    def replace_agent(self) -> None:
+        """Kills the agent and starts another. The supervisor runs on, and ends with the suite's PID namespace."""
+        assert self.process
+        self.process.kill()
+        self.process.wait(30)
+        with (self.home / "log").open("a") as log:
+            self.process = subprocess.Popen(self.command("agent"), stdout=log, stderr=log)
+
     def admin(self) -> Client:
         """This member's own server, with all privileges."""
         return Client(self.cluster.install, self.ports["database"], "regent")

@@ -7,6 +7,7 @@
 #   SERVERS          oldest or newest version of the engine (default: by SEED)
 #   REGENT_BIN       the agent; regentctl lies beside it (default: the debug build)
 #   REGENT_RELEASED  directory with the binaries of 2485ba03 (default: built by chaos/programs.sh)
+#   REGENT_PREVIOUS  the same for 0207943d
 #   REGENT_SUITE     directory of the tests (default: this one)
 #   SAMPLE           absolute paths of the SQL files of a sample database such as pagila or sakila
 set -euo pipefail

@@ -2,7 +2,6 @@
 
 import json
 import socket
-import subprocess
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -19,13 +18,6 @@ NAMES = LOCALHOST + "".join(f"127.0.0.1 peer{n}.test database{n}.test\n" for n i
 class NamedMember(Member):
     def entry(self):
         return super().entry() | {name: f"{name}{self.number}.test:{self.ports[name]}" for name in ("peer", "database")}
-
-    def restart_agent(self):
-        """The supervisor runs on, and ends with the suite's PID namespace."""
-        self.process.kill()
-        self.process.wait(30)
-        with (self.home / "log").open("a") as log:
-            self.process = subprocess.Popen(self.command("agent"), stdout=log, stderr=log)
 
     def saved_names(self):
         file = self.home / "agent/dns-cache.json"
@@ -69,7 +61,7 @@ def test_restarted_agents_rejoin_and_route(shop, dns):
         return json.loads(run(shop.programs / "regentctl", f"--address=127.0.0.1:{member.ports['api']}", "list", "-o", "json"))
 
     def restart(member):
-        member.restart_agent()
+        member.replace_agent()
         # A member's own report has an age only after the Raft leader has answered it.
         wait_for("an answered report", lambda: any(m["name"] == member.name and m["age_ms"] for m in view(member)["members"]), 30)
         router = Client(shop.install, member.ports["read_write"])

@@ -63,6 +63,7 @@ compile() {
   (
     cd "$top"
     export "CC_$variable=$compiler" "CARGO_TARGET_${variable^^}_LINKER=rust-lld"
+    export REGENT_COMMIT=${REGENT_COMMIT:-$(git --git-dir=.git rev-parse HEAD 2>/dev/null || echo unknown)}
     # Names of functions stay for backtraces; line tables would triple the image.
     export CARGO_PROFILE_RELEASE_DEBUG=none CARGO_PROFILE_RELEASE_STRIP=debuginfo CARGO_PROFILE_DEV_STRIP=debuginfo
     nice -n 19 cargo build --quiet --locked --profile "$profile" --target "$target" "${packages[@]}"

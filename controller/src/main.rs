@@ -3,17 +3,22 @@
 mod cmd;
 
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use clap::Parser;
 use cmd::args::{Args, Command};
 use cmd::{check, databases, gateway, logs, rest, run, token};
 use regent_controller::database;
 
+/// `chaos/kube/image.sh` passes the commit. A build script would recompile this package's library at every commit.
+static VERSION: LazyLock<String> =
+    LazyLock::new(|| format!("{} ({:.8})", env!("CARGO_PKG_VERSION"), option_env!("REGENT_COMMIT").unwrap_or("unknown")));
+
 fn main() -> ExitCode {
     let args = Args::parse();
     let result = match args.command {
         Some(Command::Version) => {
-            println!("regent-controller {}", env!("CARGO_PKG_VERSION"));
+            println!("regent-controller {}", *VERSION);
             Ok(())
         }
         Some(Command::Check(check)) => on_one_thread(check::url(&check.url)),

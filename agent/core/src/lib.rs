@@ -23,6 +23,7 @@ macro_rules! invariant {
 }
 
 pub mod backup;
+pub mod builds;
 pub mod capture;
 pub mod compat;
 pub mod coordinator;

@@ -181,6 +181,9 @@ pub struct MemberView {
     /// The version of its server; empty where it is not known.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub version: String,
+    /// The builds of its agent and supervisor. An older agent does not report them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub builds: Option<Box<crate::builds::Builds>>,
     /// Progress of a reclone, 0..=1.
     pub reclone_progress: Option<f64>,
     /// How it came back last: follow, rewind, reclone; empty if it never left.

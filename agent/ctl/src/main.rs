@@ -37,7 +37,7 @@ mod watch;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 use tokio::signal::unix::{SignalKind, signal};
 
 use args::{Args, Command, ConfigCommand, Output, PasswordsCommand};
@@ -46,11 +46,13 @@ use connection::Connection;
 use failure::Failure;
 use tunnels::Tunnels;
 
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
+
 fn main() -> ExitCode {
     let called = plugin::is_called(std::env::args_os().next().as_deref()).then(plugin::parse);
     let (args, place) = match called {
         Some((args, place)) => (args, Some(place)),
-        None => (Args::parse(), None),
+        None => (parse(), None),
     };
     if let Command::Completion { shell } = args.command {
         clap_complete::generate(shell, &mut Args::command(), "regentctl", &mut std::io::stdout());
@@ -88,6 +90,11 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => report(&failure, (!told).then_some(&source)),
     }
+}
+
+fn parse() -> Args {
+    let matches = Args::command().version(VERSION).get_matches();
+    Args::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut Args::command()).exit())
 }
 
 fn report(failure: &Failure, source: Option<&String>) -> ExitCode {

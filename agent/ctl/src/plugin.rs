@@ -39,7 +39,7 @@ pub(crate) fn is_called(program: Option<&OsStr>) -> bool {
 
 /// Reads the command line of the plugin; ends the process where it cannot be read.
 pub(crate) fn parse() -> (Args, KubeTarget) {
-    let matches = command().get_matches();
+    let matches = command().version(crate::VERSION).get_matches();
     let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command()).exit());
     (args, place(&matches))
 }

@@ -1,5 +1,6 @@
 //! The agent: an event loop around the decisions of `regent-core`, and the tasks that carry them out.
 
+mod builds;
 mod compat;
 mod data;
 mod dns_file;

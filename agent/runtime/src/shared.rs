@@ -76,6 +76,7 @@ pub(crate) struct Shared {
     pub(crate) consensus: OnceLock<Consensus>,
     pub(crate) host: OnceLock<Arc<dyn Host>>,
     pub(crate) rejoin: RwLock<String>,
+    pub(crate) builds: watch::Sender<regent_core::builds::Builds>,
     /// The directory that a copy replaced is still there.
     pub(crate) old_kept: AtomicBool,
     /// A copy is being given to another member.

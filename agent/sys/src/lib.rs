@@ -1,4 +1,5 @@
 //! Small helpers that the agent, `regentctl` and the controller share.
 
+pub mod build;
 pub mod duration;
 pub mod file;

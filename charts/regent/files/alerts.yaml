@@ -71,7 +71,7 @@ groups:
           description: End it with `regentctl resume`.
           runbook: docs/operate/monitoring.md#alerts
       - alert: RegentMixedVersions
-        expr: count by (namespace, cluster) (count by (namespace, cluster, version) (regent_build_info)) > 1
+        expr: count by (namespace, cluster) (count by (namespace, cluster, version, commit) (regent_build_info)) > 1
         for: 1h
         labels: { severity: info }
         annotations:

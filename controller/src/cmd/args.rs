@@ -10,7 +10,7 @@ use super::logs::LogFormat;
 
 /// Inject the Regent agent into database pods, and manage each cluster's Services, RBAC objects and Secrets.
 #[derive(Debug, Parser)]
-#[command(name = "regent-controller", version, args_conflicts_with_subcommands = true)]
+#[command(name = "regent-controller", version = crate::VERSION.as_str(), args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,

@@ -10,6 +10,7 @@ use regent_core::view::{ClusterView, MemberView};
 use super::register::{gauges, int_gauge, int_gauges};
 use crate::health::is_primary;
 
+const BUILD: [&str; 2] = ["version", "commit"];
 const ROLES: [Role; 6] = [Role::Detached, Role::Frozen, Role::Replica, Role::Promoting, Role::Primary, Role::Witness];
 const MODES: [(SyncMode, &str); 4] =
     [(SyncMode::Sync, "sync"), (SyncMode::Degraded, "degraded"), (SyncMode::Async, "async"), (SyncMode::Outside, "outside")];
@@ -17,6 +18,7 @@ const MODES: [(SyncMode, &str); 4] =
 /// Server, role, position and sync set of this member.
 #[derive(Clone, Debug)]
 pub struct MemberMetrics {
+    supervisor_build: IntGaugeVec,
     writable: IntGauge,
     up: IntGauge,
     role: IntGaugeVec,
@@ -52,10 +54,11 @@ impl MemberMetrics {
     /// # Errors
     /// When one of the names is registered already.
     pub fn register(registry: &Registry) -> Result<Self, Error> {
-        let build = int_gauges(registry, "regent_build_info", "Version of the agent; always 1.", &["version"])?;
-        build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
+        let build = int_gauges(registry, "regent_build_info", "Build of the agent; always 1.", &BUILD)?;
+        build.with_label_values(&[regent_sys::build::VERSION, regent_sys::build::commit()]).set(1);
         let optional = |name: &str, help: &str| gauges(registry, name, help, &[]);
         Ok(Self {
+            supervisor_build: int_gauges(registry, "regent_supervisor_build_info", "Build of the supervisor; always 1.", &BUILD)?,
             writable: int_gauge(registry, "regent_writable", "Whether the database itself says that it is writable.")?,
             up: int_gauge(registry, "regent_db_up", "Whether the database server answers.")?,
             role: int_gauges(registry, "regent_role", "Role of the database server: 1 for the current role.", &["role"])?,
@@ -145,6 +148,10 @@ impl MemberMetrics {
         self.has_primary.set(i64::from(cluster.primary.is_some() && !vacated));
         optional(&self.rejoin_progress, member.reclone_progress);
         optional(&self.report_age, seconds(member.age_ms));
+        self.supervisor_build.reset();
+        if let Some(build) = member.builds.as_ref().and_then(|builds| builds.supervisor.as_ref()) {
+            self.supervisor_build.with_label_values(&[&build.version, &build.commit]).set(1);
+        }
         self.slots.reset();
         for slot in member.capture.iter().flat_map(|capture| &capture.slots) {
             let active = if slot.active { "true" } else { "false" };

@@ -48,6 +48,7 @@ impl Member {
             origin: facts.map(|facts| facts.origin.clone()).unwrap_or_default(),
             system_id: facts.map(|facts| facts.system_id.clone()).unwrap_or_default(),
             version: self.version.clone(),
+            builds: None,
             warnings: self.sync.warnings(),
             memory: self.record.memory(),
             write_obstacle: self.write_obstacle(now),

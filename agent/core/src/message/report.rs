@@ -48,6 +48,9 @@ pub struct Report {
     /// The version of its server, as that said last; empty: not known.
     #[serde(default)]
     pub version: String,
+    /// The builds of its agent and supervisor. An older agent does not report them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub builds: Option<Box<crate::builds::Builds>>,
     /// Why it cannot be appointed or is not healthy, in words; empty when all is well.
     pub trouble: String,
     /// Why this primary cannot take a write. An older agent does not report it.

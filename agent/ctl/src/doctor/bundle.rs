@@ -53,7 +53,7 @@ pub(super) async fn write(path: &Path, client: &Client, facts: &Facts, report: &
             Err(why) => drop(missing.insert(name, why.to_string().into())),
         }
     }
-    let manifest = json!({ "regentctl": env!("CARGO_PKG_VERSION"), "created": jiff::Timestamp::now(), "missing": missing });
+    let manifest = json!({ "regentctl": env!("CARGO_PKG_VERSION"), "commit": env!("BUILD_COMMIT"), "created": jiff::Timestamp::now(), "missing": missing });
     files.push(("manifest.json".to_owned(), pretty(manifest)));
 
     let file =

@@ -207,6 +207,8 @@ impl Host for TestHost {
                 }
                 Ask::Listen => Ok(Done::Said { words: self.said() }),
                 Ask::Hello { .. } => Ok(Done::Hello(Hello {
+                    build: None,
+                    server_replaced: false,
                     nonce: 1,
                     running: self.pid().map(|pid| (*self.runs.lock().expect("lock"), pid)),
                     armed: None,

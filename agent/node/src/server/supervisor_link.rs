@@ -351,6 +351,8 @@ mod tests {
 
     fn hello(nonce: u64) -> Done {
         Done::Hello(Hello {
+            build: None,
+            server_replaced: false,
             nonce,
             running: None,
             armed: None,

@@ -131,6 +131,7 @@ impl Listener {
 }
 
 async fn greet(shared: &Arc<Shared>, hello: Hello) {
+    crate::builds::note_supervisor(shared, &hello);
     for refused in &hello.refused {
         tracing::info!(refused, "The operating system denied a request of the supervisor");
     }

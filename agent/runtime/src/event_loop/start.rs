@@ -100,6 +100,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
     // Who is a member of a pod's cluster is for its StatefulSet to say.
     joining::belong(&config, &place, &shared, in_pod.is_some());
     members::keep(&shared);
+    tokio::spawn(crate::builds::watch(Arc::clone(&shared)));
     if !config.witness {
         listener::connect(&config, &shared, engine.clone(), departure.clone())?;
     }
@@ -246,6 +247,7 @@ fn share(
         consensus: OnceLock::new(),
         host: OnceLock::new(),
         rejoin: RwLock::default(),
+        builds: watch::Sender::new(crate::builds::at_start()),
         // One may be left from before.
         old_kept: AtomicBool::new(true),
         donating: AtomicBool::new(false),

@@ -45,6 +45,7 @@ impl Runtime {
         if failed && self.member.is_serving() {
             report.write_obstacle.get_or_insert(WriteObstacle::WriteProbe);
         }
+        report.builds = Some(Box::new(self.shared.builds.borrow().clone()));
         report.verify = self.shared.verify.view(report.role);
         report.certificate = self.shared.certificate();
         report.capture = self.shared.changes.view();
@@ -351,6 +352,7 @@ fn view_of(id: MemberId, report: &Report, state: &ClusterState, base: Option<&Po
         why_not: why_not(report),
         warnings: warnings(id, report, state),
         version: report.version.clone(),
+        builds: report.builds.clone(),
         reclone_progress: None,
         rejoin: report.rejoin.clone(),
         election_max_ms: report.election_max_ms,

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use regent_sys::build;
 use rustix::process::Signal;
 
 use super::children::Server;
@@ -120,6 +121,8 @@ impl Daemon {
         let running = self.server.as_ref().map(|server| (server.run, server.pid.as_raw_nonzero().get().unsigned_abs()));
         Ok(Done::Hello(Hello {
             nonce: self.nonce,
+            build: Some(Box::new((build::VERSION.to_owned(), build::commit().to_owned()))),
+            server_replaced: running.is_some_and(|(_, pid)| build::is_replaced(pid)),
             running,
             armed: state.armed.map(|arm| (arm.epoch, arm.deadline.boot_ns, arm.deadline.raw_ns)),
             newest_epoch: state.newest,

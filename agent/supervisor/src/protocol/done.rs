@@ -112,6 +112,12 @@ pub enum Done {
 pub struct Hello {
     /// Drawn at its start.
     pub nonce: u64,
+    /// Its version and commit. An older supervisor does not report them.
+    #[serde(default)]
+    pub build: Option<Box<(String, String)>>,
+    /// Whether the running server's binary was replaced or removed on disk.
+    #[serde(default)]
+    pub server_replaced: bool,
     /// The running server: (run, pid).
     pub running: Option<(u64, u32)>,
     /// The switch: (epoch, boot ns, raw ns).

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use regent_core::builds::{Build, Builds};
 use regent_core::versions::{self, Version};
 use regent_core::view::{ClusterView, MemberView};
 
 use super::{Verdicts, is_witness, span};
-use crate::doctor::facts::{ClockOffset, Facts, Missing};
+use crate::doctor::facts::{ClockOffset, Facts, Missing, OwnStatus};
 use crate::doctor::report::{Status, Verdict, failed, not_checked, ok, skipped, unknown, warning};
 use crate::tables::bytes;
 
@@ -80,7 +81,11 @@ pub(super) fn disk(facts: &Facts, member: &MemberView) -> Verdicts {
 
 pub(super) fn version(facts: &Facts, member: &MemberView) -> Verdicts {
     let own = facts.of(member, |agent| &agent.own)?;
-    let (mut message, mut problems) = (format!("Regent {}", own.build.version), Vec::new());
+    let (mut message, mut problems) = (format!("Regent {}", agent_build(own)), Vec::new());
+    if let Some(builds) = &own.member.builds {
+        message.extend(builds.supervisor.iter().map(|build| format!(", supervisor {build}")));
+        problems.extend(pending_restarts(builds));
+    }
     if facts.is_older_release(member) {
         problems.push(warning("its agent is an older release than this regentctl", UPGRADE));
     }
@@ -94,11 +99,28 @@ pub(super) fn version(facts: &Facts, member: &MemberView) -> Verdicts {
     Ok(if problems.is_empty() { vec![ok(message)] } else { problems })
 }
 
+fn agent_build(own: &OwnStatus) -> Build {
+    own.member.builds.as_ref().map_or_else(|| Build::new(&own.build.version, "unknown"), |builds| builds.agent.clone())
+}
+
+fn pending_restarts(builds: &Builds) -> impl Iterator<Item = Verdict> {
+    let replaced = |what| format!("its {what} runs a binary that has been replaced on disk");
+    let other = builds.supervisor.as_ref().filter(|build| **build != builds.agent);
+    let messages = [
+        builds.agent_replaced.then(|| replaced("agent")),
+        other.map(|build| format!("its agent is Regent {}, but its supervisor is {build}", builds.agent)),
+        builds.server_replaced.then(|| replaced("database server")),
+    ];
+    messages.into_iter().flatten().map(|message| warning(message, UPGRADE))
+}
+
 pub(super) fn mixed_versions(facts: &Facts, _: &ClusterView) -> Verdicts {
     let known = || facts.members().filter_map(|member| facts.of(member, |agent| &agent.own).ok());
-    let agents: BTreeSet<_> = known().map(|own| &own.build.version).collect();
+    let agents: BTreeSet<_> = known().map(|own| agent_build(own).to_string()).collect();
+    let regent = format!("Regent: {}", Vec::from_iter(agents.clone()).join(", "));
     let servers: BTreeSet<_> = known().filter_map(|own| Version::of(&own.member.version)).collect();
-    let mixed = [("Regent", agents.len()), ("the database server", servers.len())].into_iter().filter(|(_, count)| *count > 1);
+    let mixed =
+        [(regent.as_str(), agents.len()), ("the database server", servers.len())].into_iter().filter(|(_, count)| *count > 1);
     Ok(mixed.map(|(what, _)| warning(format!("the members run different versions of {what}"), UPGRADE)).collect())
 }
 

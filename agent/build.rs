@@ -1,0 +1,30 @@
+//! Embeds the commit in `regent` and `regentctl`. No library uses this script, so a new commit recompiles only those two.
+
+use std::path::Path;
+use std::process::Command;
+
+fn main() {
+    println!("cargo::rerun-if-env-changed=REGENT_COMMIT");
+    let given = std::env::var("REGENT_COMMIT").ok().filter(|commit| !commit.is_empty());
+    let commit: String = given.or_else(checked_out).as_deref().unwrap_or("unknown").chars().take(8).collect();
+    println!("cargo::rustc-env=BUILD_COMMIT={commit}");
+}
+
+fn checked_out() -> Option<String> {
+    // A source archive may have been unpacked inside another repository.
+    git(&["ls-files", "--error-unmatch", "Cargo.toml"])?;
+    let branch = git(&["symbolic-ref", "HEAD"]);
+    // The reflog also changes when the branch is packed and has no file.
+    for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
+        // Cargo would take a missing file for a change at every build.
+        if let Some(path) = git(&["rev-parse", "--git-path", name]).filter(|path| Path::new(path).exists()) {
+            println!("cargo::rerun-if-changed={path}");
+        }
+    }
+    git(&["rev-parse", "HEAD"])
+}
+
+fn git(args: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(args).output().ok().filter(|output| output.status.success())?;
+    Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
+}

@@ -1,0 +1,51 @@
+//! The builds that a member runs. They reveal an unfinished upgrade.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// One build of Regent.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Build {
+    /// The version number.
+    pub version: String,
+    /// The abbreviated commit, or `unknown`.
+    pub commit: String,
+}
+
+/// The processes of one member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Builds {
+    /// The agent's build.
+    pub agent: Build,
+    /// The supervisor's build. `None` on a witness, and until the supervisor has answered.
+    pub supervisor: Option<Build>,
+    /// Whether the agent's binary was replaced on disk since its start.
+    pub agent_replaced: bool,
+    /// The same for the database server.
+    pub server_replaced: bool,
+}
+
+impl Build {
+    /// A build with this version and commit.
+    #[must_use]
+    pub fn new(version: &str, commit: &str) -> Self {
+        Self { version: version.to_owned(), commit: commit.to_owned() }
+    }
+}
+
+impl Default for Build {
+    /// A release that does not report its build. All of those have the same version number.
+    fn default() -> Self {
+        Self::new("0.1.0", "unknown")
+    }
+}
+
+impl fmt::Display for Build {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} ({})", self.version, self.commit)
+    }
+}
