@@ -169,6 +169,9 @@ rows:
   - name: upgrade/agents
     seconds: 360
     run: regent-chaos upgrade --engine $ENGINE --profile slow --from dd0d4de
+  - name: upgrade/previous
+    seconds: 420
+    run: regent-chaos upgrade --engine $ENGINE --profile slow --from 0207943d
   - name: upgrade/builds
     needs: [root, micromamba]
     seconds: 360

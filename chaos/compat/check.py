@@ -13,7 +13,7 @@ from pathlib import Path
 import library
 from library import PARSER, part, with_attributes
 
-RELEASED = "2485ba03"
+RELEASED = "0207943d"
 ROOT = Path(__file__).resolve().parents[2]
 NAMES = re.compile(r'"(regent_[a-z_]+|REGENT[A-Z_]+|regent\.dev/[a-z-]+|/[a-z-]+(?=" (?:=>|\|)))')
 

@@ -1,12 +1,14 @@
 //! An upgrade under load: a cluster that an older version started becomes one of this version, as the manual says it is done.
 //!
 //! ```text
-//!   older regent on all members ─► agents, one by one ─► supervisors and servers, one by one ─► a failover ─► TLS only
+//!   older regent on all members ─► agents, one by one ─► faults under the older supervisors
+//!     ─► supervisors and servers, one by one ─► a failover ─► TLS only
 //!     ─► all agents back, one by one ─► a failover ─► judge                                              (writers all the time)
 //! ```
 //!
 //! Replicas come first, the primary last. The first agent is taken back once in between: it must read what the newer one has stored.
 
+mod older_supervisors;
 mod servers;
 mod wired;
 
@@ -142,8 +144,10 @@ impl Upgrade {
         for id in &order {
             self.agent("newer agent", *id, &newer).await?;
         }
-        for id in &order {
-            self.member(*id).await?;
+        self.under_older_supervisors().await?;
+        let primary = self.cluster.view().await?.primary.context("a healthy cluster has a primary")?;
+        for id in self.order(primary) {
+            self.member(id).await?;
         }
         self.failover().await?;
         let primary = self.cluster.view().await?.primary.context("a healthy cluster has a primary")?;
