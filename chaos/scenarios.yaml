@@ -429,6 +429,11 @@ rows:
     needs: [nodes, micromamba]
     seconds: 780
     run: chaos/pods/run.sh test_obstacles.py --engine $ENGINE
+  - name: kube-cpu-limit
+    needs: [nodes, micromamba]
+    seconds: 780
+    # The full ten minutes of load would exceed the budget.
+    run: LOAD_SECONDS=${LOAD_SECONDS:-180} chaos/pods/run.sh test_cpu_limit.py --engine $ENGINE
   - name: kube-growth
     needs: [nodes, micromamba]
     seconds: 780
