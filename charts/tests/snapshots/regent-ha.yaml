@@ -4084,6 +4084,14 @@ spec:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: no writable primary"
             description: No member is writable under a lease. `regentctl list` shows why none is promoted.
             runbook: docs/operate/monitoring.md#alerts
+        - alert: RegentWritesBlocked
+          expr: max by (namespace, cluster) (regent_serving) == 0 and sum by (namespace, cluster) (regent_primary) > 0
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the primary takes no writes"
+            description: The primary holds its lease, but a write would fail or hang. `regentctl list` shows the cause.
+            runbook: docs/operate/monitoring.md#alerts
         - alert: RegentClusterSilent
           expr: >-
             count by (namespace, cluster) (last_over_time(regent_build_info[1h]))
@@ -4136,7 +4144,7 @@ spec:
             description: End it with `regentctl resume`.
             runbook: docs/operate/monitoring.md#alerts
         - alert: RegentMixedVersions
-          expr: count by (namespace, cluster) (count by (namespace, cluster, version) (regent_build_info)) > 1
+          expr: count by (namespace, cluster) (count by (namespace, cluster, version, commit) (regent_build_info)) > 1
           for: 1h
           labels: { severity: info }
           annotations:
