@@ -44,6 +44,8 @@ pub enum PeerRequest {
     SwitchoverObstacle(Option<MemberId>),
     /// A check before a switchover. An agent that does not know it answers 400.
     Preflight(crate::preflight::Check),
+    /// Probe the advertised address of this member's server. The reply is `Obstacle`. An agent that does not know it answers 400.
+    ProbeServer(MemberId),
     /// Remove this member, or say what stands against it; for the leader.
     Retire {
         /// Whom.

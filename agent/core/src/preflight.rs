@@ -59,6 +59,14 @@ pub fn blocker(state: &ClusterState, to: Option<MemberId>, blocked: &BTreeMap<Me
     (!passes).then(|| blocked.iter().map(|(id, reason)| describe(state, *id, reason)).collect::<Vec<_>>().join("; "))
 }
 
+/// The members that must reach the server of `member` before it is promoted: its commits would wait for them.
+#[must_use]
+pub fn observers(state: &ClusterState, member: MemberId) -> BTreeSet<MemberId> {
+    let primary = state.primary.as_ref().map(|primary| primary.member);
+    let counts = |id: &MemberId| primary == Some(member) || primary == Some(*id) || state.sync.members.contains(id);
+    state.databases().map(|(id, _)| id).filter(|id| *id != member).filter(counts).collect()
+}
+
 /// A [`Readiness::Blocked`] reason with the name of its member.
 #[must_use]
 pub fn describe(state: &ClusterState, member: MemberId, reason: &str) -> String {
@@ -66,6 +74,7 @@ pub fn describe(state: &ClusterState, member: MemberId, reason: &str) -> String 
     format!("{}: {reason}", name.unwrap_or_else(|| member.to_string()))
 }
 
-fn targets(state: &ClusterState, to: Option<MemberId>) -> impl Iterator<Item = MemberId> {
+/// The members that a switchover to `to`, or to any candidate, may promote.
+pub fn targets(state: &ClusterState, to: Option<MemberId>) -> impl Iterator<Item = MemberId> {
     state.databases().map(|(id, _)| id).filter(move |id| state.is_candidate(*id) && to.is_none_or(|to| to == *id))
 }

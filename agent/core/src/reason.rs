@@ -106,6 +106,8 @@ reasons! {
         "Start the consumer, or drop its slot.";
     ClientRulesInvalid: "The client authentication rules are invalid or unreadable. The previous rules stay in force.",
         "Correct the rules.";
+    AddressUnreachable: "The server runs, but other members cannot connect to its advertised address.",
+        "Check `member.database` and the firewall. After an address change, restart the supervisor too.";
     ProgramMissing: "A program of the database server is not installed.",
         "Install it, or correct `supervisor.command`.";
     ConfigInvalid: "The configuration, or a file that it names, is missing or invalid.",

@@ -59,7 +59,7 @@ pub(crate) fn headline(view: &ClusterView) -> String {
         line.push_str("  PAUSED");
     }
     if let Some(to) = &view.switchover {
-        line.push_str(&format!("  switchover to {to}"));
+        line.push_str(&format!("  switchover {to}"));
     }
     if !view.status.is_empty() {
         line.push_str(&format!("\n{}", view.status));

@@ -10,5 +10,6 @@ pub(crate) mod inspector;
 pub(crate) mod ops;
 pub(crate) mod preflight;
 pub(crate) mod probes;
+pub(crate) mod reachability;
 pub(crate) mod scheduled_events;
 pub(crate) mod verify;

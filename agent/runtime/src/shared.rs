@@ -62,6 +62,8 @@ pub(crate) struct Shared {
     pub(crate) broken: watch::Sender<String>,
     /// That the server is older than its data, where nothing is done about it.
     pub(crate) outgrown: watch::Sender<Option<String>>,
+    /// Why other members cannot connect to this server.
+    pub(crate) unreachable: watch::Sender<Option<String>>,
     /// For the start that runs.
     pub(crate) aid: watch::Sender<Aid>,
     /// No majority has been heard of for a whole lease.

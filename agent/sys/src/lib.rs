@@ -3,3 +3,4 @@
 pub mod build;
 pub mod duration;
 pub mod file;
+pub mod port;

@@ -23,7 +23,7 @@ pub struct Candidate {
     pub unfit: Option<Unfit>,
     /// How far its applier was behind when it last told, whole seconds: so long a promotion takes.
     pub lag_s: u64,
-    /// Its server is newer than that of a replica, which could not follow it; or older than its own system tables.
+    /// A replica could not follow its server, which is newer or unreachable; or the server is older than its own system tables.
     pub outruns: bool,
     /// How many slots of readers of changes it has copied: the others end with its promotion.
     pub copies: u64,

@@ -118,6 +118,9 @@ impl Coordinator {
             let lag_s = self.seen.get(id).and_then(|seen| seen.report.lag_ms).unwrap_or(0) / 1000;
             let copies = self.seen.get(id).and_then(|seen| seen.report.capture.as_ref()).map_or(0, |capture| capture.copies);
             let outruns = older || (replacement.to != Some(*id) && self.outrun(*id, replacement.former).is_some());
+            // Replicas cannot follow an unreachable server either. If all are unreachable, the fault is probably the observer's.
+            let is_reachable = |id: &MemberId| self.unreachable(*id).is_none();
+            let outruns = outruns || (!is_reachable(id) && replacement.answers.keys().any(is_reachable));
             (
                 *id,
                 Candidate {

@@ -168,11 +168,12 @@ impl Coordinator {
             let streams = report.receiver.is_some_and(|receiver| receiver.connected);
             let stays = !self.state.retiring.contains(&id);
             let fit = !info.witness && stays && !info.tags.nofailover && counts && report.role == Role::Replica && streams;
-            (fit && report.epoch == primary.epoch).then_some(id)
+            (fit && report.epoch == primary.epoch && self.unreachable(id).is_none()).then_some(id)
         };
         let late = |id: MemberId| self.seen.get(&id).is_some_and(|seen| seen.late);
         let is_wrong = |id: MemberId| self.wrong_table(id).is_some();
         match to {
+            Some(to) if let Some(problem) = self.unreachable(to) => Some(format!("{to}: {problem}")),
             Some(to) if is_wrong(to) => {
                 let table = self.wrong_table(to).unwrap_or_default();
                 Some(format!("{to} has incorrect rows in {table}: reclone it with `regentctl reinit {to}`"))

@@ -40,6 +40,11 @@ impl Coordinator {
         self.seen.get(&member)?.report.verify.as_ref()?.wrong_table()
     }
 
+    /// The member's last complaint, if it says that others cannot connect to its server.
+    pub(super) fn unreachable(&self, member: MemberId) -> Option<&str> {
+        Some(self.seen.get(&member)?.report.trouble.as_str()).filter(|trouble| crate::Reason::AddressUnreachable.is_in(trouble))
+    }
+
     /// What the primary held when it last told, whatever became of it since.
     #[must_use]
     pub fn primary_position(&self) -> Option<&Position> {

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::Event;
 use crate::membership::members;
 use crate::security::{database_ca, passwords};
-use crate::server::{clone_stream, preflight};
+use crate::server::{clone_stream, preflight, reachability};
 use crate::shared::Shared;
 
 /// Answers other agents.
@@ -77,6 +77,7 @@ impl PeerHandler for Handler {
                 None => PeerReply::NotLeader(self.leader()),
             },
             PeerRequest::Preflight(check) => PeerReply::Preflight(preflight::answer(self.engine.as_deref(), check).await),
+            PeerRequest::ProbeServer(member) => PeerReply::Obstacle(reachability::probe(&self.shared, member).await),
             PeerRequest::Retire { member, force, dry_run } => members::retire(&self.shared, member, force, dry_run).await,
             PeerRequest::Reinit => {
                 self.shared.reinit().await;

@@ -112,6 +112,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
         passwords::keep(&shared, engine, plain.clone());
         crate::security::user_accounts::keep(&shared, engine, &config);
         crate::data::snapshot_barrier::keep(&shared, engine);
+        tokio::spawn(crate::server::reachability::watch(Arc::clone(&shared)));
         cdc::keep(&shared, engine, plain.clone());
         if let Some(move_in) = config.move_in.as_ref().filter(|move_in| move_in.logical) {
             crate::standby::logical::keep(&shared, engine, move_in);
@@ -239,6 +240,7 @@ fn share(
         status_pace: watch::Sender::new(regent_core::pace::LOOK),
         broken: watch::Sender::default(),
         outgrown: watch::Sender::default(),
+        unreachable: watch::Sender::default(),
         aid: watch::Sender::default(),
         cut_off: AtomicBool::new(false),
         cluster_wanted: AtomicU64::new(0),

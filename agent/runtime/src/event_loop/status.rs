@@ -46,6 +46,9 @@ impl Runtime {
             report.write_obstacle.get_or_insert(WriteObstacle::WriteProbe);
         }
         report.builds = Some(Box::new(self.shared.builds.borrow().clone()));
+        if let Some(problem) = self.shared.unreachable.borrow().as_ref() {
+            report.trouble = if report.trouble.is_empty() { problem.clone() } else { format!("{problem}; {}", report.trouble) };
+        }
         report.verify = self.shared.verify.view(report.role);
         report.certificate = self.shared.certificate();
         report.capture = self.shared.changes.view();

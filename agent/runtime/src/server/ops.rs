@@ -2,6 +2,7 @@
 
 mod address;
 mod follow;
+mod freeze;
 mod reclone;
 mod site;
 mod start;
@@ -10,6 +11,7 @@ mod stop;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use address::host_for_replication;
 use regent_core::member::{Op, OpOutcome, SyncOp};
 use regent_core::restore::is_upgrade_due;
 use regent_core::{ClusterState, MemberId, Position};
@@ -182,11 +184,6 @@ impl Operator {
                 sleep(SHORT).await;
             }
         });
-    }
-
-    async fn freeze(&self, reach: Option<&Position>) -> Result<OpOutcome, EngineError> {
-        let held = self.engine.freeze(self.shared.host(), reach, SHORT).await?;
-        Ok(OpOutcome::Held { position: held.position, origin: held.origin, system_id: String::new(), unfit: held.unfit })
     }
 
     /// The server outside that takes the writes.

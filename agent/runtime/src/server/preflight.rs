@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use regent_api::ActError;
 use regent_consensus::CallError;
 use regent_core::member::Input;
 use regent_core::message::{PeerReply, PeerRequest};
@@ -12,9 +14,11 @@ use regent_core::state::Phase;
 use regent_core::{MemberId, Position};
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{EngineError, Status};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::reachability;
 use crate::event_loop::Event;
 use crate::shared::Shared;
 
@@ -23,6 +27,8 @@ const POLL: Duration = Duration::from_millis(25);
 const QUERY: Duration = Duration::from_secs(1);
 /// Pause between two attempts of a primary that is shutting down.
 const RETRY: Duration = Duration::from_millis(200);
+/// Deadline of a question to the Raft leader.
+const ASK_LEADER: Duration = Duration::from_secs(5);
 /// So many blockers are named.
 const NAMED: usize = 3;
 
@@ -57,6 +63,33 @@ impl Preflight {
             }
         }
         preflight::blocker(&state, to, &blocked)
+    }
+
+    /// Why a switchover would fail. Unlike a blocker, `--force` does not override it.
+    pub(crate) async fn obstacle(&self, leader: MemberId, to: Option<MemberId>) -> Result<Option<String>, ActError> {
+        if let Some(obstacle) = self.ask_leader(leader, to).await? {
+            return Ok(Some(obstacle));
+        }
+        let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+        let targets: Vec<MemberId> = preflight::targets(&state, to).collect();
+        let problems = join_all(targets.iter().map(|id| reachability::problem(&self.shared, *id))).await;
+        // One reachable target is enough.
+        let problems: Option<Vec<String>> =
+            targets.iter().zip(problems).map(|(id, problem)| Some(preflight::describe(&state, *id, &problem?))).collect();
+        Ok(problems.filter(|problems| !problems.is_empty()).map(|problems| problems.join("; ")))
+    }
+
+    async fn ask_leader(&self, leader: MemberId, to: Option<MemberId>) -> Result<Option<String>, ActError> {
+        if leader == self.shared.me {
+            let (sender, receiver) = oneshot::channel();
+            self.shared.send(Event::Obstacle(to, sender)).await;
+            let answer = timeout(ASK_LEADER, receiver).await;
+            return answer.ok().and_then(Result::ok).ok_or_else(|| ActError::Unavailable("the agent did not answer".to_owned()));
+        }
+        match self.shared.consensus().call(leader, PeerRequest::SwitchoverObstacle(to), ASK_LEADER).await {
+            Ok(PeerReply::Obstacle(obstacle)) => Ok(obstacle),
+            other => Err(ActError::Unavailable(format!("the leader {leader} did not answer: {other:?}"))),
+        }
     }
 
     /// A primary that must stop within `patience` waits up to half of it for a switchover without a stall.

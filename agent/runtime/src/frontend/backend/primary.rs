@@ -5,16 +5,13 @@ use std::time::Duration;
 
 use regent_api::{ActError, Backend as _};
 use regent_core::logical::NOTHING_TO_TAKE;
-use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::state::Command;
 use regent_core::{Epoch, MemberId, Reason, standby};
 use regent_node::clock;
 use serde_json::{Value, json};
-use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::{ACT, AgentBackend};
-use crate::event_loop::Event;
+use super::AgentBackend;
 
 /// How long a target of a switchover may look unfit before it is refused.
 const JUST_BACK: Duration = Duration::from_secs(2);
@@ -27,27 +24,12 @@ const STANDS_BY: &str = "this cluster replicates from a source server or another
 // === impl AgentBackend ===
 
 impl AgentBackend {
-    /// Why a switchover would not succeed, as the leader sees it.
-    async fn obstacle(&self, to: Option<MemberId>) -> Result<Option<String>, ActError> {
-        let leader = self.leader().await?;
-        if leader == self.shared.me {
-            let (sender, receiver) = oneshot::channel();
-            self.shared.send(Event::Obstacle(to, sender)).await;
-            let answer = timeout(ACT, receiver).await;
-            return answer.ok().and_then(Result::ok).ok_or_else(|| ActError::Unavailable("the agent did not answer".to_owned()));
-        }
-        match self.shared.consensus().call(leader, PeerRequest::SwitchoverObstacle(to), ACT).await {
-            Ok(PeerReply::Obstacle(obstacle)) => Ok(obstacle),
-            other => Err(ActError::Unavailable(format!("the leader {leader} did not answer: {other:?}"))),
-        }
-    }
-
     /// Whether a switchover is allowed and, with `preflight`, whether it would be quick.
     async fn check(&self, to: Option<MemberId>, preflight: bool) -> Result<(), ActError> {
         if preflight && let Some(blocker) = self.preflight.blocker(to).await {
             return Err(ActError::NotReady(blocker));
         }
-        self.obstacle(to).await?.map_or(Ok(()), |obstacle| Err(ActError::Conflict(obstacle)))
+        self.preflight.obstacle(self.leader().await?, to).await?.map_or(Ok(()), |obstacle| Err(ActError::Conflict(obstacle)))
     }
 
     /// The leader knows replicas by reports: one that has just come back or caught up looks unfit for a moment.

@@ -8,6 +8,7 @@ use regent_node::external::split_address;
 use tokio::time::timeout;
 
 use super::Operator;
+use crate::shared::Shared;
 
 /// A name server that lives answers within this.
 const NAME_SERVER: Duration = Duration::from_millis(300);
@@ -34,12 +35,12 @@ impl Operator {
             None => self.address_of(primary),
         }
     }
+}
 
-    /// The server looks its primary's name up itself. While no name server answers it is told the address that agents use: a name server
-    /// may be lost together with the primary. Whether it is such a number.
-    pub(super) async fn reachable(&self, member: MemberId, host: String) -> (String, bool) {
-        let known = matches!(timeout(NAME_SERVER, tokio::net::lookup_host((host.as_str(), 0))).await, Ok(Ok(_)));
-        let address = if known { None } else { self.shared.consensus().host_of(member).await };
-        (address.map_or(host, |address| address.to_string()), address.is_some())
-    }
+/// The server looks its primary's name up itself. While no name server answers it is told the address that agents use: a name server
+/// may be lost together with the primary. Whether it is such a number.
+pub(crate) async fn host_for_replication(shared: &Shared, member: MemberId, host: String) -> (String, bool) {
+    let known = matches!(timeout(NAME_SERVER, tokio::net::lookup_host((host.as_str(), 0))).await, Ok(Ok(_)));
+    let address = if known { None } else { shared.consensus().host_of(member).await };
+    (address.map_or(host, |address| address.to_string()), address.is_some())
 }

@@ -12,7 +12,7 @@ use regent_supervisor::protocol::{Ask, Job};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{ASK_PRIMARY, Operator, SHORT};
+use super::{ASK_PRIMARY, Operator, SHORT, host_for_replication};
 use crate::security::replication_tls;
 
 /// Removal of a directory that a copy has replaced.
@@ -50,7 +50,8 @@ impl Operator {
             }
         };
         let known = replication_tls::meet(&self.shared, &*self.engine, primary);
-        let (primary_position, (host, by_number), known) = tokio::join!(compared, self.reachable(primary, host), known);
+        let (primary_position, (host, by_number), known) =
+            tokio::join!(compared, host_for_replication(&self.shared, primary, host), known);
         let primary_position = primary_position?;
         known?;
         let state = self.state.borrow().clone();
