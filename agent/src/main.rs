@@ -417,6 +417,9 @@ fn supervise(args: SuperviseArgs) -> Options {
 
 fn certs(args: &CertsArgs) -> anyhow::Result<()> {
     regent_consensus::certs::create(&args.dir, &args.cluster, &args.members)?;
+    for file in regent_consensus::certs::add_hosts(&args.dir, &args.members)? {
+        println!("reissued {} with the new address: copy it to its member", file.display());
+    }
     println!("certificates of cluster {} are in {}", args.cluster, args.dir.display());
     Ok(())
 }

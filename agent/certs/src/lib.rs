@@ -25,5 +25,5 @@ pub use authority::{Ca, cas, ends, key_of, links, signed_by};
 pub use make::create_until;
 pub use make::{CertsError, Files, Issued, create, files, issue};
 pub use name::{Holder, PeerName};
-pub use replace::{NewCa, begin, drop_old, end, new_ca, renew};
+pub use replace::{NewCa, add_hosts, begin, drop_old, end, new_ca, renew};
 pub use signed::SignedBy;

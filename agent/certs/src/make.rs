@@ -183,10 +183,20 @@ impl Authority {
         hosts: &[String],
         year: i32,
     ) -> Result<(String, String), CertsError> {
-        let params = leaf_params(common, name, hosts, year)?;
         let key = KeyPair::generate()?;
-        let certificate = params.signed_by(&key, &self.issuer)?;
-        Ok((certificate.pem() + &self.links, key.serialize_pem()))
+        Ok((self.certify(&key, common, name, hosts, year)?, key.serialize_pem()))
+    }
+
+    /// A certificate for an existing key, with its links.
+    pub(crate) fn certify(
+        &self,
+        key: &KeyPair,
+        common: &str,
+        name: &PeerName,
+        hosts: &[String],
+        year: i32,
+    ) -> Result<String, CertsError> {
+        Ok(leaf_params(common, name, hosts, year)?.signed_by(key, &self.issuer)?.pem() + &self.links)
     }
 }
 

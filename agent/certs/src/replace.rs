@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use rcgen::{Issuer, KeyPair, PublicKeyData as _};
+use regent_core::MemberId;
 use regent_sys::file::{self, with_suffix};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -114,6 +115,33 @@ pub fn renew(dir: &Path) -> Result<Vec<PathBuf>, CertsError> {
     }
     sync(dir)?;
     Ok(renewed)
+}
+
+/// Reissues the existing certificate of each member `(id, host name)` that lacks that host name. Returns their files.
+///
+/// The key and the other names stay. So one atomic write suffices, and the certificate is valid before and after the member moves.
+///
+/// # Errors
+/// See [`CertsError`]; it can be repeated.
+pub fn add_hosts(dir: &Path, members: &[(u64, String)]) -> Result<Vec<PathBuf>, CertsError> {
+    let mut reissued = Vec::new();
+    for (id, host) in members.iter().filter(|(_, host)| !host.is_empty()) {
+        let member = MemberId(*id);
+        let files = super::files(dir, member);
+        let malformed = || CertsError::Malformed(format!("{} is not a member's certificate", files.cert.display()));
+        let old = CertificateDer::from_pem_slice(read(&files.cert)?.as_bytes()).map_err(|_| malformed())?;
+        let host = host.parse::<IpAddr>().map_or_else(|_| host.clone(), |address| address.to_string());
+        let mut hosts = hosts(&old)?;
+        if hosts.iter().any(|known| known.eq_ignore_ascii_case(&host)) {
+            continue;
+        }
+        hosts.push(host);
+        let (name, key) = (PeerName::of(&old).ok_or_else(malformed)?, KeyPair::from_pem(&read(&files.key)?)?);
+        let certificate = Authority::read(dir)?.certify(&key, &member.to_string(), &name, &hosts, this_year() + YEARS)?;
+        replace(&files.cert, &certificate, 0o644)?;
+        reissued.push(files.cert);
+    }
+    Ok(reissued)
 }
 
 /// Believes the newest CA alone.
