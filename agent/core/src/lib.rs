@@ -35,6 +35,7 @@ pub mod logical;
 pub mod member;
 pub mod membership;
 pub mod message;
+pub mod mounts;
 pub mod pace;
 pub mod pod_env;
 pub mod position;

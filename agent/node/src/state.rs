@@ -1,6 +1,7 @@
 //! The files in the agent's directory.
 
 pub mod backup_status;
+pub mod data_mount;
 pub mod database_ca;
 pub mod disposals;
 pub mod exchange;

@@ -7,6 +7,7 @@ pub(crate) mod cpu_saturation;
 pub(crate) mod dead_clients;
 pub(crate) mod drain;
 pub(crate) mod inspector;
+pub(crate) mod mount_guard;
 pub(crate) mod ops;
 pub(crate) mod preflight;
 pub(crate) mod probes;

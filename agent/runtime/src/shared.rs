@@ -64,6 +64,8 @@ pub(crate) struct Shared {
     pub(crate) outgrown: watch::Sender<Option<String>>,
     /// Why other members cannot connect to this server.
     pub(crate) unreachable: watch::Sender<Option<String>>,
+    /// Why the data volume cannot be used.
+    pub(crate) unmounted: watch::Sender<Option<String>>,
     /// For the start that runs.
     pub(crate) aid: watch::Sender<Aid>,
     /// No majority has been heard of for a whole lease.

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use super::Event;
 use crate::membership::leaving::Departure;
+use crate::server::mount_guard::MountGuard;
 use crate::shared::Shared;
 
 /// The data directory is inspected within this; a job that is in the way ends before.
@@ -33,6 +34,7 @@ struct Listener {
     delay: Duration,
     /// The server's.
     ports: [u16; 2],
+    mount: MountGuard,
 }
 
 /// Keeps the link to the supervisor, and turns its events into inputs.
@@ -62,9 +64,18 @@ pub(crate) fn connect(
         departure,
         delay: Duration::from_millis(config.hand_over_delay_ms),
         ports: config.server_ports(),
+        mount: MountGuard::new(config, shared),
     };
     tokio::spawn(async move {
-        while let Some(event) = events.recv().await {
+        let mut is_connected = false;
+        loop {
+            // The check never delays a supervisor's greeting: a lease may be running out.
+            let event = tokio::select! {
+                event = events.recv() => event,
+                () = listener.mount.explain_absence(), if !is_connected => events.recv().await,
+            };
+            let Some(event) = event else { return };
+            is_connected = event != LinkEvent::Lost;
             listener.hear(event).await;
         }
     });
@@ -78,6 +89,9 @@ impl Listener {
         // A server that ran before this agent may have given them up.
         regent_node::ports::keep(self.ports);
         match event {
+            LinkEvent::Connected(hello) if !self.mount.admits(&hello).await => {
+                self.tell(Input::NotRunning { reason: "the data volume is not mounted".to_owned() }).await;
+            }
             LinkEvent::Connected(hello) => greet(&self.shared, hello).await,
             LinkEvent::Lost => self.tell(Input::SupervisorDown).await,
             LinkEvent::Dying => self.tell(Input::Dying).await,

@@ -241,6 +241,7 @@ fn share(
         broken: watch::Sender::default(),
         outgrown: watch::Sender::default(),
         unreachable: watch::Sender::default(),
+        unmounted: watch::Sender::default(),
         aid: watch::Sender::default(),
         cut_off: AtomicBool::new(false),
         cluster_wanted: AtomicU64::new(0),

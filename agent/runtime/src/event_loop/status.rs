@@ -49,6 +49,9 @@ impl Runtime {
         if let Some(problem) = self.shared.unreachable.borrow().as_ref() {
             report.trouble = if report.trouble.is_empty() { problem.clone() } else { format!("{problem}; {}", report.trouble) };
         }
+        if let Some(problem) = self.shared.unmounted.borrow().as_ref() {
+            report.trouble.clone_from(problem);
+        }
         report.verify = self.shared.verify.view(report.role);
         report.certificate = self.shared.certificate();
         report.capture = self.shared.changes.view();

@@ -1,0 +1,92 @@
+//! Remembers the mount point of the data volume. Without its volume a member looks empty, and would clone onto the root disk.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use regent_core::{Reason, mounts};
+use regent_sys::file::write_private;
+use serde::{Deserialize, Serialize};
+
+const FILE: &str = "data-mount.json";
+
+/// All methods block.
+#[derive(Clone, Debug)]
+pub struct DataMount {
+    file: PathBuf,
+    data_dir: PathBuf,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    data_dir: PathBuf,
+    mount_point: PathBuf,
+    /// The nonce of a supervisor that started without the volume. Its mount namespace is private, so it never sees a later mount.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    refused_supervisor: Option<u64>,
+}
+
+// === impl DataMount ===
+
+impl DataMount {
+    pub fn new(agent_directory: &Path, data_dir: &Path) -> Self {
+        Self { file: agent_directory.join(FILE), data_dir: data_dir.to_owned() }
+    }
+
+    /// Why the data directory must not be used. With the nonce of a connected `supervisor`, the result is recorded.
+    pub fn problem(&self, supervisor: Option<u64>) -> Option<String> {
+        let cause = self.check(supervisor).unwrap_or_else(|error| Some(format!("cannot check the data volume: {error}")))?;
+        let accept = format!("If you moved the data on purpose, delete {} first", self.file.display());
+        Some(Reason::VolumeNotMounted.tag(format!("{cause}: mount it and restart the supervisor. {accept}")))
+    }
+
+    /// Records the present mount point, unless one is known.
+    pub fn remember(&self) {
+        if let (Ok(None), Ok(current)) = (self.read(), self.current()) {
+            self.write(current, None);
+        }
+    }
+
+    fn check(&self, supervisor: Option<u64>) -> io::Result<Option<String>> {
+        let Some(stored) = self.read()? else {
+            if supervisor.is_some() {
+                self.remember();
+            }
+            return Ok(None);
+        };
+        let current = self.current()?;
+        let was_refused = supervisor.is_some() && supervisor == stored.refused_supervisor;
+        let cause = match current.starts_with(&stored.mount_point) {
+            false => Some("is not mounted"),
+            true => was_refused.then_some("was not mounted when the supervisor started"),
+        };
+        match (supervisor, cause) {
+            (Some(_), Some(_)) => self.write(stored.mount_point.clone(), supervisor),
+            (Some(_), None) if current != stored.mount_point => self.write(current, None),
+            _ => {}
+        }
+        Ok(cause.map(|cause| format!("the data volume {} {cause}", stored.mount_point.display())))
+    }
+
+    fn current(&self) -> io::Result<PathBuf> {
+        // The directory may be missing, or closed to the agent's user. Symbolic links are resolved as far as possible.
+        let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(self.data_dir.strip_prefix(above).ok()?));
+        let path = self.data_dir.ancestors().find_map(resolve).unwrap_or_else(|| self.data_dir.clone());
+        Ok(mounts::mount_point(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?), &path))
+    }
+
+    /// Another `data_dir` in the configuration is a deliberate move.
+    fn read(&self) -> io::Result<Option<Stored>> {
+        match fs::read(&self.file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            text => Ok(Some(serde_json::from_slice::<Stored>(&text?)?).filter(|stored| stored.data_dir == self.data_dir)),
+        }
+    }
+
+    fn write(&self, mount_point: PathBuf, refused_supervisor: Option<u64>) {
+        let stored = Stored { data_dir: self.data_dir.clone(), mount_point, refused_supervisor };
+        if let Err(error) = serde_json::to_vec(&stored).map_err(io::Error::from).and_then(|text| write_private(&self.file, text))
+        {
+            tracing::warn!(%error, file = %self.file.display(), "Cannot record the mount point of the data volume");
+        }
+    }
+}
