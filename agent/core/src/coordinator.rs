@@ -72,6 +72,8 @@ pub struct Coordinator {
     /// Since when this request has met an obstacle.
     pub(crate) switchover_waits: Option<(u64, Clocks)>,
     pub(crate) switchover_given_up: Option<Clocks>,
+    /// How often the primary has refused the demotion for the present shutdown or data swap.
+    pub(crate) demotions_refused: u32,
     /// When a restore in place was called off last.
     pub(crate) restore_ended: Option<Clocks>,
     pub(crate) status: String,
@@ -119,6 +121,7 @@ impl Coordinator {
             switchover_done: None,
             switchover_waits: None,
             switchover_given_up: None,
+            demotions_refused: 0,
             restore_ended: None,
             status: String::new(),
             wall_ms: 0,
@@ -177,6 +180,9 @@ impl Coordinator {
 
     fn take_state(&mut self, now: Clocks, state: Arc<ClusterState>) {
         let before = self.state.epoch;
+        if (state.epoch, state.lives, state.restoring.is_some()) != (before, self.state.lives, self.state.restoring.is_some()) {
+            self.demotions_refused = 0;
+        }
         self.state = state;
         let known = Arc::clone(&self.state);
         self.seen.retain(|id, _| !known.is_spent(*id) && (!id.is_outside() || known.stands_by()));

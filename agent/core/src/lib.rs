@@ -45,6 +45,7 @@ pub mod reason;
 pub mod replies;
 pub mod requests;
 pub mod restore;
+pub mod retry;
 pub mod server_settings;
 pub mod server_tls;
 pub mod serving;

@@ -110,6 +110,8 @@ reasons! {
         "Check `member.database` and the firewall. After an address change, restart the supervisor too.";
     VolumeNotMounted: "The volume that held the data directory is not mounted. The member neither starts nor clones.",
         "Mount it and restart the supervisor. After a deliberate move, first delete `data-mount.json` in the agent's directory.";
+    RetryLimitReached: "Regent stopped repeating an automatic action that did not help.",
+        "Remove the cause, then run the command that the message names.";
     ProgramMissing: "A program of the database server is not installed.",
         "Install it, or correct `supervisor.command`.";
     ConfigInvalid: "The configuration, or a file that it names, is missing or invalid.",

@@ -29,7 +29,7 @@ pub(crate) async fn run(client: &Client, wish: &Restore, output: Output) -> Resu
             // Whoever keeps something is the one to say so.
             let by = match keeps(client, &view).await {
                 Some(keeps) => Some(keeps),
-                None => maker(&view).and_then(|id| view.members.iter().find(|member| member.id == id)),
+                None => restorer(&view).and_then(|id| view.members.iter().find(|member| member.id == id)),
             };
             by.ok_or_else(|| Failure::Refused("no member can run a restore".to_owned()))?
         }
@@ -72,6 +72,12 @@ pub(crate) async fn run(client: &Client, wish: &Restore, output: Output) -> Resu
         println!("{} now has {}, and the replicas are being recloned. {next}.", view.name, status.wish);
     }
     Ok(())
+}
+
+/// A replica spares the primary the work, but needs a switchover. An unreachable member of the sync set may block that.
+fn restorer(view: &ClusterView) -> Option<regent_core::MemberId> {
+    let blocks = |member: &MemberView| member.in_sync_set && Reason::MemberUnreachable.is_in(&member.why_not);
+    if view.members.iter().any(blocks) { view.primary } else { maker(view) }
 }
 
 /// Until it has ended; what is said meanwhile is shown, or how it ended as JSON. Fails where the restore has failed.

@@ -1,13 +1,15 @@
 //! Routine work while the primary is healthy: points replicas at the newest epoch, moves Raft leadership off the primary's host,
 //! and validates switchover requests.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::replacement::ASK_AGAIN;
+use super::choice::enough;
 use super::{Coordinator, Output};
 use crate::ids::MemberId;
-use crate::message::{Order, Role};
-use crate::state::{AppointReason, Phase, SyncMode};
+use crate::message::{Order, Role, ServerStatus};
+use crate::retry::{self, Policy};
+use crate::state::{AppointReason, Phase, Primary, SyncMode};
 use crate::time::Clocks;
 
 /// An order to follow is sent again after this, while reports do not show its effect.
@@ -127,11 +129,15 @@ impl Coordinator {
                 }
             };
         }
-        // A primary that refuses is not asked again at once: where it is this very member, that would never end.
-        let refused = self.switchover_given_up.is_some_and(|at| now.at_least_since(at) < ASK_AGAIN);
-        let leaving = !refused && self.fresh_report(now, primary.member).is_some_and(|report| report.leaving);
+        let leaving = self.may_demote(now, retry::SHUTDOWN_DEMOTION)
+            && self.fresh_report(now, primary.member).is_some_and(|report| report.leaving);
         let possible = leaving && primary.phase == Phase::Serving && self.switchover_obstacle(now, None).is_none();
         possible.then(|| (AppointReason::Switchover, format!("{} is shutting down", primary.member)))
+    }
+
+    /// Each refused demotion has stalled writes.
+    pub(super) fn may_demote(&self, now: Clocks, policy: Policy) -> bool {
+        self.switchover_given_up.is_none_or(|at| policy.allows(self.demotions_refused, now.at_least_since(at)))
     }
 
     /// Why a switchover would not succeed, before anything is changed.
@@ -160,6 +166,21 @@ impl Coordinator {
         {
             return Some(format!("the host of {id} rebooted and is recovering possibly lost writes from the primary: try again"));
         }
+        self.target_obstacle(now, primary, to).or_else(|| self.missing_answers(now).filter(|_| !hands_over))
+    }
+
+    /// A promotion needs the positions of enough of the sync set. Without them the primary would stop only to be promoted again.
+    fn missing_answers(&self, now: Clocks) -> Option<String> {
+        let runs = |server| matches!(server, ServerStatus::Running | ServerStatus::Unhealthy);
+        let answers = |id: &MemberId| self.fresh_report(now, *id).is_some_and(|report| runs(report.server));
+        let (present, absent): (BTreeSet<_>, BTreeSet<_>) = self.state.sync.members.iter().copied().partition(answers);
+        (self.state.sync.mode == SyncMode::Sync && !absent.is_empty() && !enough(&self.state, &present)).then(|| {
+            let names: Vec<String> = absent.iter().map(ToString::to_string).collect();
+            format!("a promotion needs the position of {}, whose agent or server is down", names.join(", "))
+        })
+    }
+
+    fn target_obstacle(&self, now: Clocks, primary: &Primary, to: Option<MemberId>) -> Option<String> {
         let fits = |id: MemberId| {
             let info = self.state.members.get(&id)?;
             let everybody = matches!(self.state.sync.mode, SyncMode::Async | SyncMode::Outside);

@@ -227,6 +227,7 @@ impl Coordinator {
         self.log(format!("switchover aborted: {why}"));
         self.replacement = None;
         self.switchover_given_up = Some(now);
+        self.demotions_refused += u32::from(self.state.switchover.is_none());
         self.ballot = self.ballot.next();
         if let Some(request) = &self.state.switchover {
             let id = request.id;

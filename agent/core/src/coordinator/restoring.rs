@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Coordinator;
-use super::replacement::ASK_AGAIN;
 use crate::message::ServerStatus;
-use crate::state::{AppointReason, Command, Phase, Primary};
+use crate::retry::SWAP_DEMOTION;
+use crate::state::{AppointReason, Command, Phase, Primary, Restoring};
 use crate::time::Clocks;
 
 /// A member that is to restore and is not heard for so long does not come back soon.
@@ -27,9 +27,18 @@ impl Coordinator {
         if primary.phase != Phase::Serving {
             return Some((AppointReason::Restart, restoring.why));
         }
-        // A primary that refuses is not asked again at once.
-        let refused = self.switchover_given_up.is_some_and(|at| now.at_least_since(at) < ASK_AGAIN);
-        (!refused).then_some((AppointReason::Switchover, restoring.why))
+        if SWAP_DEMOTION.is_exhausted(self.demotions_refused) {
+            self.cancel_restore(now, &restoring, "the primary could not stop its writes");
+        }
+        self.may_demote(now, SWAP_DEMOTION).then_some((AppointReason::Switchover, restoring.why))
+    }
+
+    fn cancel_restore(&mut self, now: Clocks, restoring: &Restoring, why: &str) {
+        if self.restore_ended.is_none_or(|at| now.at_least_since(at) > END_AGAIN) {
+            self.restore_ended = Some(now);
+            self.log(format!("the restore on {} is cancelled ({why})", restoring.member));
+            self.propose(Command::EndRestore { number: restoring.number });
+        }
     }
 
     /// Appoints it once its server runs on those data.
@@ -42,11 +51,7 @@ impl Coordinator {
         let refused = report.is_some_and(|report| report.not_restored == Some(restoring.number));
         let longest = restoring.upgrade.map_or(LONGEST, |limit| Duration::from_secs(limit.into()));
         if refused || silent || waited > longest {
-            if self.restore_ended.is_none_or(|at| now.at_least_since(at) > END_AGAIN) {
-                self.restore_ended = Some(now);
-                self.log(format!("the restore on {member} is cancelled (refused: {refused}, unreachable: {silent})"));
-                self.propose(Command::EndRestore { number: restoring.number });
-            }
+            self.cancel_restore(now, &restoring, &format!("refused: {refused}, unreachable: {silent}"));
             return;
         }
         let Some(report) = report.filter(|report| report.life == Some(restoring.life)) else { return };

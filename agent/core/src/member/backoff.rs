@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::Reason;
+use crate::ids::Epoch;
 use crate::time::Clocks;
 
 /// A primary that has ended starts again so much later: its recovery may need the processors or the disk by which another is
@@ -9,6 +11,20 @@ use crate::time::Clocks;
 const YIELD: Duration = Duration::from_millis(250);
 /// Longest pause between two attempts to start or copy.
 pub(super) const BACK_OFF_MAX: Duration = Duration::from_secs(10);
+
+/// So many clones from one primary are a loop: something breaks each copy.
+const CLONES_MAX: u32 = 5;
+/// The count starts again after so long without a clone.
+const CLONES_FORGOTTEN: Duration = Duration::from_secs(6 * 3600);
+/// The pause after the third clone. It doubles.
+const CLONE_PAUSE: Duration = Duration::from_secs(60);
+
+/// Limits the clones that load a primary, also if each copy replicates for a while before it breaks.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct CloneLimiter {
+    count: u32,
+    last: Option<(Epoch, Clocks)>,
+}
 
 /// Limits how often a server that will not stay up is started.
 #[derive(Clone, Debug, Default)]
@@ -39,5 +55,33 @@ impl StartLimiter {
         if self.failures > 1 {
             self.not_before = Some(now.plus(back_off(self.failures)));
         }
+    }
+}
+
+// === impl CloneLimiter ===
+
+impl CloneLimiter {
+    pub(super) fn note(&mut self, epoch: Epoch, now: Clocks) {
+        *self = Self { count: self.recent(epoch, now) + 1, last: Some((epoch, now)) };
+    }
+
+    pub(super) fn allows(&self, epoch: Epoch, now: Clocks) -> bool {
+        match self.recent(epoch, now) {
+            ..3 => true,
+            CLONES_MAX.. => false,
+            count => self.last.is_none_or(|(_, at)| now.at_least_since(at) >= CLONE_PAUSE * (1 << (count - 3))),
+        }
+    }
+
+    /// The message for a member that needs a clone and may not start one.
+    pub(super) fn refusal(&self, epoch: Epoch) -> Option<String> {
+        (self.count >= CLONES_MAX && self.last.is_some_and(|(of, _)| of == epoch)).then(|| {
+            Reason::RetryLimitReached
+                .tag(format!("{CLONES_MAX} clones did not help: find the cause, then run `regentctl reinit`"))
+        })
+    }
+
+    fn recent(&self, epoch: Epoch, now: Clocks) -> u32 {
+        self.last.filter(|(of, at)| *of == epoch && now.at_least_since(*at) < CLONES_FORGOTTEN).map_or(0, |_| self.count)
     }
 }

@@ -54,6 +54,7 @@ impl Member {
             Input::Proposed { id, applied } => self.proposed(now, id, applied),
             Input::Reinit => {
                 self.reclone.not_before = None;
+                self.reclone.limiter = super::backoff::CloneLimiter::default();
                 self.wants_copy("requested", false);
             }
             Input::Unusable { reason, may_wait } => self.wants_copy(&reason, may_wait),

@@ -11,6 +11,8 @@ use crate::time::Clocks;
 
 /// Pause after the second whole copy that led to no stream; it doubles, up to a limit.
 const BETWEEN_COPIES: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(600));
+/// A clone that fails sooner has hardly loaded the primary, and does not count toward the limit.
+const COSTLY_CLONE: Duration = Duration::from_secs(60);
 /// Pause after the first failed attempt to follow.
 const FOLLOW_RETRY: Duration = Duration::from_millis(300);
 
@@ -89,7 +91,7 @@ impl Member {
             (Op::Admit, _) => self.admit_not_before = Some(now.plus(FOLLOW_RETRY)),
             (Op::Stop, OpOutcome::Held { unfit: None, .. }) => self.is_synced(),
             (Op::Stop, _) => {}
-            (Op::Reclone { rewind, .. }, outcome) => self.recloned(now, rewind, outcome),
+            (Op::Reclone { rewind, .. }, outcome) => self.recloned(now, running.since, rewind, outcome),
         }
     }
 
@@ -147,7 +149,10 @@ impl Member {
                 self.has_parted(reason);
                 self.server = Server::Up(What::Detached);
             }
-            (OpOutcome::Failed { unknown: true, .. }, _) => self.doom("the outcome of starting replication is unknown"),
+            (OpOutcome::Failed { unknown: true, .. }, _) => {
+                self.follow_later(now);
+                self.doom("the outcome of starting replication is unknown");
+            }
             (OpOutcome::Failed { .. }, _) => self.follow_later(now),
             _ => self.server = Server::Up(What::Found),
         }
@@ -217,7 +222,10 @@ impl Member {
         }
     }
 
-    fn recloned(&mut self, now: Clocks, rewind: bool, outcome: OpOutcome) {
+    fn recloned(&mut self, now: Clocks, began: Clocks, rewind: bool, outcome: OpOutcome) {
+        if !rewind && (matches!(outcome, OpOutcome::Done) || now.at_least_since(began) > COSTLY_CLONE) {
+            self.reclone.limiter.note(self.reclone.epoch, now);
+        }
         let refused = matches!(outcome, OpOutcome::Failed { refused: true, .. });
         match outcome {
             OpOutcome::Done => {
@@ -225,7 +233,13 @@ impl Member {
                 let (life, lives) = (self.reclone.life, self.state.lives);
                 // Copied again and again at full load, the primary would write and throw away its log the faster.
                 let not_before = (in_vain > 1).then(|| now.plus(between_copies(in_vain)));
-                self.reclone = super::Reclone { renewed: true, in_vain, not_before, ..super::Reclone::default() };
+                self.reclone = super::Reclone {
+                    renewed: true,
+                    in_vain,
+                    not_before,
+                    limiter: self.reclone.limiter,
+                    ..super::Reclone::default()
+                };
                 self.empty_dir = false;
                 self.persist(|record| {
                     record.has_data = true;

@@ -1,5 +1,6 @@
 //! Decides when to reclone, and chooses the donor.
 
+use super::backoff::CloneLimiter;
 use super::{Goal, Member, Op};
 use crate::Reason;
 use crate::compat::DIFFERS;
@@ -32,6 +33,7 @@ pub(crate) struct Reclone {
     /// Why the last copy failed.
     pub(crate) failed: String,
     pub(crate) not_before: Option<Clocks>,
+    pub(crate) limiter: CloneLimiter,
 }
 
 // === impl Member ===
@@ -78,10 +80,16 @@ impl Member {
     pub(super) fn may_reclone(&self, now: Clocks) -> bool {
         let Goal::Follow { epoch, .. } = self.goal else { return false };
         let serving = matches!(self.state.phase_of(epoch), Some(crate::state::Phase::Serving));
-        let waits = self.reclone.not_before.is_some_and(|at| now.raw < at.raw);
+        let waits = self.reclone.not_before.is_some_and(|at| now.raw < at.raw) || !self.reclone.limiter.allows(epoch, now);
         let counts = self.in_sync_set(epoch) && self.record.has_data;
         let known = self.is_durable(self.goal_seq) && self.knows_sync_set();
         serving && !waits && !counts && self.record.frozen.is_none() && known
+    }
+
+    /// Why a clone that is needed does not start.
+    pub(super) fn clone_refusal(&self) -> Option<String> {
+        let is_needed = self.op.is_none() && (self.reclone.wanted.is_some() || self.empty_dir);
+        self.reclone.limiter.refusal(self.record.newest).filter(|_| is_needed)
     }
 
     pub(super) fn reclone_from(&self, primary: MemberId) -> Op {

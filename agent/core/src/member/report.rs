@@ -123,6 +123,7 @@ impl Member {
                 );
             }
         }
+        words.extend(self.clone_refusal());
         let health = self.health.words();
         if !health.is_empty() && matches!(self.server, Server::Up(_)) {
             words.push(health);

@@ -12,9 +12,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use regent_core::capture::{Capture, Standing, Step, next_step};
 use regent_core::message::{PeerReply, PeerRequest, Role, ServerStatus};
+use regent_core::retry::CDC_RESTART;
 use regent_core::state::{Command, HistoryEntry, Outcome};
 use regent_core::view::MemberView;
-use regent_core::{ClusterState, MemberId};
+use regent_core::{ClusterState, MemberId, Reason};
 use regent_engine::postgres::Changes;
 use regent_engine::traits::DatabaseEngine;
 use regent_supervisor::protocol::Ask;
@@ -22,6 +23,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::frontend::conditions::Source;
+use crate::server::preflight::Preflight;
 use crate::shared::Shared;
 use crate::tick;
 
@@ -32,8 +34,6 @@ const SQL: Duration = Duration::from_secs(5);
 const ASK: Duration = Duration::from_secs(1);
 /// An orderly stop of a replica's server; then it is killed.
 const STOP: Duration = Duration::from_secs(20);
-/// A step that was taken shows within this; else it is taken again.
-const SHOWS: Duration = Duration::from_secs(60);
 const PROPOSE: Duration = Duration::from_secs(5);
 
 /// What others and people are told.
@@ -51,6 +51,7 @@ struct CdcManager {
     /// What the last look has found to be next, and when a step was taken.
     next: Step,
     taken: Option<Instant>,
+    attempts: u32,
 }
 
 /// Begins before the server is started for the first time.
@@ -58,7 +59,7 @@ pub(crate) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, state
     let Some(wal) = engine.wal_retention() else { return };
     wal.want_changes(state.borrow().settings.change_data_capture);
     let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));
-    let mut keeper = CdcManager { shared, engine, state, next: Step::Done, taken: None };
+    let mut keeper = CdcManager { shared, engine, state, next: Step::Done, taken: None, attempts: 0 };
     tokio::spawn(async move {
         loop {
             tick::rest(LOOK).await;
@@ -111,6 +112,7 @@ impl CdcManager {
             self.go_on().await;
         } else {
             self.shared.changes.wait_for(None);
+            self.attempts = 0;
             wal.note_replicas_room(None);
         }
     }
@@ -129,12 +131,23 @@ impl CdcManager {
         let all: Vec<Standing> =
             members.iter().zip(&views).map(|(member, view)| standing(*member, primary, view.as_ref())).collect();
         let next = next_step(self.shared.me, &all);
+        if next == Step::Done {
+            self.attempts = 0;
+        }
         if next == Step::Done || state.paused {
             let what = "the cluster to be resumed: this server needs a restart".to_owned();
             self.shared.changes.wait_for((next != Step::Done).then_some(what));
             return;
         }
-        if state.stands_by() || state.switchover.is_some() || self.taken.is_some_and(|at| at.elapsed() < SHOWS) {
+        if CDC_RESTART.is_exhausted(self.attempts) {
+            let what = format!("a manual restart of this member, after {} automatic attempts", self.attempts);
+            self.shared.changes.wait_for(Some(Reason::RetryLimitReached.tag(what)));
+            return;
+        }
+        if state.stands_by()
+            || state.switchover.is_some()
+            || self.taken.is_some_and(|at| !CDC_RESTART.allows(self.attempts, at.elapsed()))
+        {
             return;
         }
         // What somebody told may be a moment old: it must hold twice.
@@ -142,6 +155,10 @@ impl CdcManager {
             return;
         }
         self.shared.changes.wait_for(obstacle(&next, self.taken.and_then(|_| state.history.back())));
+        self.take(next, &state).await;
+    }
+
+    async fn take(&mut self, next: Step, state: &ClusterState) {
         match next {
             Step::Done | Step::Wait(_) => return,
             Step::Restart => {
@@ -153,6 +170,13 @@ impl CdcManager {
                 }
             }
             Step::HandOver => {
+                let preflight = Preflight { shared: Arc::clone(&self.shared), engine: Some(Arc::clone(&self.engine)) };
+                if let Some(objection) = preflight.objection(None).await {
+                    self.shared
+                        .changes
+                        .wait_for(Some(format!("a switchover, as the primary's server needs a restart: {objection}")));
+                    return;
+                }
                 let reason = "change data capture: the primary's server needs a restart".to_owned();
                 let command = Command::RequestSwitchover { epoch: state.epoch, to: None, allow_data_loss: false, reason };
                 if let Err(error) = self.shared.consensus().propose(command, PROPOSE).await {
@@ -161,6 +185,7 @@ impl CdcManager {
             }
         }
         self.taken = Some(Instant::now());
+        self.attempts += 1;
     }
 
     async fn view(&self, member: MemberId) -> Option<MemberView> {

@@ -14,11 +14,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use regent_api::ActError;
-use regent_core::ClusterState;
 use regent_core::backup::{RestoreStatus, RestoreWish, UpgradeStep};
 use regent_core::restore::{self, Next, Swap, Ticket};
-use regent_core::state::{Applied, Command, Outcome};
+use regent_core::state::{Applied, Command, Phase};
 use regent_core::view::ClusterView;
+use regent_core::{ClusterState, Reason, retry};
 use regent_node::clock;
 use regent_node::state::backup_status;
 use regent_node::state::exchange::STEP;
@@ -30,6 +30,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::upgrade;
+use crate::server::preflight::Preflight;
 use crate::shared::Shared;
 
 /// A wish is answered within this.
@@ -69,6 +70,10 @@ struct Step {
     limit_s: Option<u32>,
     /// When the data had been exchanged, ms since 1970.
     exchanged_ms: Option<u64>,
+    /// The switchovers requested so far. A restarted agent keeps to the limit.
+    switchovers: u32,
+    /// Why the next one is not requested yet.
+    blocker: String,
     over: bool,
     error: String,
     /// When it ended, ms since 1970.
@@ -78,6 +83,7 @@ struct Step {
 /// What [`ask`] has to say about a restore; `None` where none was ever asked for. Blocks.
 pub(crate) fn told(home: &Path, exchange: &Path) -> Option<RestoreStatus> {
     let step = Step::read(home)?;
+    let waiting = format!("waiting to switch over to this member: {}", step.blocker);
     let doing = match (step.over, step.since) {
         (true, _) => "",
         (false, None) if step.rehearses => "upgrading a copy of the data; the cluster stays online",
@@ -85,6 +91,7 @@ pub(crate) fn told(home: &Path, exchange: &Path) -> Option<RestoreStatus> {
             Some(_) => "copying the data; the cluster stays online",
             None => "restoring the backup; the cluster stays online",
         },
+        (false, None) if !step.blocker.is_empty() => &waiting,
         (false, None) => "promoting this member",
         (false, Some(_)) if step.limit_s.is_some() => "upgrading the data",
         (false, Some(_)) => "swapping the data directories",
@@ -104,11 +111,12 @@ pub(crate) fn told(home: &Path, exchange: &Path) -> Option<RestoreStatus> {
 
 /// Begins one, out of the backups that are named or the cluster's own; or only says what it would do.
 pub(crate) async fn ask(
-    shared: &Arc<Shared>,
+    preflight: &Preflight,
     cluster: &ClusterView,
     (wish, founding): (&RestoreWish, Option<String>),
     dry_run: bool,
 ) -> Result<Value, ActError> {
+    let shared = &preflight.shared;
     let ends = matches!(wish, RestoreWish::Undo | RestoreWish::Done);
     if founding.is_some() && (ends || matches!(wish, RestoreWish::Upgrade(_))) {
         return Err(ActError::Invalid(
@@ -144,7 +152,7 @@ pub(crate) async fn ask(
             .map_err(|error| ActError::Conflict(format!("cannot send the request to `regent archive`: {error}")))?;
     }
     let id = step.id.to_string();
-    spawn(shared, step);
+    spawn(preflight.clone(), step);
     Ok(json!({ "message": said, "result": "started: GET /restore shows the progress", "id": id }))
 }
 
@@ -153,10 +161,10 @@ pub(crate) fn wanted(shared: &Shared, to: Option<RestoreWish>, dry_run: bool) ->
 }
 
 /// What an agent before this one has begun goes on.
-pub(crate) fn resume(shared: &Arc<Shared>) {
-    if let Some(step) = Step::read(&shared.home).filter(|step| !step.over) {
+pub(crate) fn resume(preflight: Preflight) {
+    if let Some(step) = Step::read(&preflight.shared.home).filter(|step| !step.over) {
         tracing::info!(wish = step.wish, "Resuming a restore");
-        spawn(shared, step);
+        spawn(preflight, step);
     }
 }
 
@@ -241,11 +249,11 @@ fn forget(shared: &Shared) {
     }
 }
 
-fn spawn(shared: &Arc<Shared>, step: Step) {
-    let shared = Arc::clone(shared);
+fn spawn(preflight: Preflight, step: Step) {
+    let shared = Arc::clone(&preflight.shared);
     tokio::spawn(async move {
         let id = step.id;
-        let ended = drive(&shared, step).await;
+        let ended = drive(&preflight, step).await;
         let Some(step) = Step::read(&shared.home).filter(|step| step.id == id && !step.over) else { return };
         let error = ended.err().unwrap_or_default();
         tracing::info!(wish = step.wish, error, "Restore ended");
@@ -260,7 +268,8 @@ fn spawn(shared: &Arc<Shared>, step: Step) {
     });
 }
 
-async fn drive(shared: &Shared, mut step: Step) -> Result<(), String> {
+async fn drive(preflight: &Preflight, mut step: Step) -> Result<(), String> {
+    let shared = &*preflight.shared;
     while !step.back && step.since.is_none() {
         match RestoreResult::of(&shared.exchange, step.id) {
             Some(true) => break,
@@ -275,7 +284,7 @@ async fn drive(shared: &Shared, mut step: Step) -> Result<(), String> {
         return Ok(());
     }
     if step.since.is_none() {
-        become_primary(shared, &step).await?;
+        become_primary(preflight, &mut step).await?;
         let _turn = TURN.lock().await;
         if !step.goes_on(shared) {
             return Ok(());
@@ -296,7 +305,9 @@ pub(crate) fn state(shared: &Shared) -> Arc<ClusterState> {
 }
 
 /// The primary has everything: so what is kept afterwards is complete. All agents can read what is proposed next.
-async fn become_primary(shared: &Shared, step: &Step) -> Result<(), String> {
+async fn become_primary(preflight: &Preflight, step: &mut Step) -> Result<(), String> {
+    let shared = &*preflight.shared;
+    let mut requested = Instant::now();
     let until = Instant::now() + BECOMES;
     let (mut why, mut since): (_, Option<Instant>) = (String::new(), None);
     while Instant::now() < until {
@@ -314,17 +325,45 @@ async fn become_primary(shared: &Shared, step: &Step) -> Result<(), String> {
                 Err(ActError::Conflict(older)) if all_heard => return Err(older),
                 Err(error) => why = error.to_string(),
             }
-        } else if let Next::Propose(command) = next {
-            if let Some(entry) = now.history.back().filter(|entry| entry.outcome == Outcome::GivenUp) {
-                why.clone_from(&entry.why);
+        } else if let (Next::Propose(command), Some(Phase::Serving)) = (next, now.phase_of(now.epoch)) {
+            let blocker = switchover_blocker(preflight, &now, step.switchovers, requested.elapsed()).await?;
+            let _turn = TURN.lock().await;
+            if !step.goes_on(shared) {
+                return Ok(());
             }
-            if let Err(error) = shared.consensus().propose(*command, ACT).await {
-                why = error.to_string();
-            }
+            step.note_switchover(shared, blocker.as_deref())?;
+            why = match blocker {
+                Some(blocker) => blocker,
+                None => {
+                    requested = Instant::now();
+                    shared.consensus().propose(*command, ACT).await.err().map(|error| error.to_string()).unwrap_or_default()
+                }
+            };
         }
         sleep(LOOK_AGAIN).await;
     }
     Err(format!("this member could not switch to the new data within an hour: {why}"))
+}
+
+/// Why no switchover is requested now, `elapsed` after the last of `attempts`. Fails at the limit.
+async fn switchover_blocker(
+    preflight: &Preflight,
+    state: &ClusterState,
+    attempts: u32,
+    elapsed: Duration,
+) -> Result<Option<String>, String> {
+    let last = state.history.back().map_or("", |entry| &entry.why);
+    match retry::SWITCHOVER.pause(attempts) {
+        None => Err(Reason::RetryLimitReached.tag(format!(
+            "{attempts} switchovers to this member failed ({last}). The cluster's data are unchanged: run `regentctl switchover \
+             --to {}`, then repeat the command",
+            preflight.shared.me
+        ))),
+        Some(pause) if elapsed < pause => {
+            Ok(Some(format!("attempt {attempts} failed ({last}); pausing for {} s", pause.as_secs())))
+        }
+        Some(_) => Ok(preflight.objection(Some(preflight.shared.me)).await),
+    }
 }
 
 /// Agreed on by all; the member does it ([`regent_core::state::Restoring`]).
@@ -362,6 +401,16 @@ async fn exchange(shared: &Shared, step: &Step) -> Result<(), String> {
 impl Step {
     fn swap(&self, shared: &Shared) -> Swap {
         Swap { member: shared.me, undo: self.back, upgrade_limit_s: self.limit_s, description: self.wish.clone() }
+    }
+
+    /// Records why the switchover waits, or counts it before it is requested.
+    fn note_switchover(&mut self, shared: &Shared, blocker: Option<&str>) -> Result<(), String> {
+        if blocker == Some(&self.blocker) {
+            return Ok(());
+        }
+        self.switchovers += u32::from(blocker.is_none());
+        blocker.unwrap_or_default().clone_into(&mut self.blocker);
+        self.write(shared)
     }
 
     /// Whether nobody has given it up.

@@ -50,6 +50,7 @@ use crate::proxies::backend::AgentProxyBackend;
 use crate::security::password_recovery::PasswordRecovery;
 use crate::security::passwords::RotationStatus;
 use crate::security::{certificate, passwords, replication_tls};
+use crate::server::preflight::Preflight;
 use crate::server::probes::Prober;
 use crate::shared::Shared;
 use crate::standby;
@@ -117,7 +118,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
         if let Some(move_in) = config.move_in.as_ref().filter(|move_in| move_in.logical) {
             crate::standby::logical::keep(&shared, engine, move_in);
         }
-        restore::resume(&shared);
+        restore::resume(Preflight { shared: Arc::clone(&shared), engine: Some(Arc::clone(engine)) });
         crate::frontend::proxy_protocol::keep(&config, engine, plain.clone(), router.handle());
         if let Some(certifier) = certifier {
             replication_tls::TlsManager::new(&shared, engine, plain.clone(), certifier).start();

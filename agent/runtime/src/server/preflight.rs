@@ -65,6 +65,17 @@ impl Preflight {
         preflight::blocker(&state, to, &blocked)
     }
 
+    /// All checks of `regentctl switchover`, for a switchover that the agent itself wants.
+    pub(crate) async fn objection(&self, to: Option<MemberId>) -> Option<String> {
+        let leader = self.shared.consensus().leadership().borrow().leader;
+        let Some(leader) = leader else { return Some("there is no Raft leader".to_owned()) };
+        match self.obstacle(leader, to).await {
+            Ok(None) => self.blocker(to).await,
+            Ok(obstacle) => obstacle,
+            Err(error) => Some(error.to_string()),
+        }
+    }
+
     /// Why a switchover would fail. Unlike a blocker, `--force` does not override it.
     pub(crate) async fn obstacle(&self, leader: MemberId, to: Option<MemberId>) -> Result<Option<String>, ActError> {
         if let Some(obstacle) = self.ask_leader(leader, to).await? {
