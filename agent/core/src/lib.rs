@@ -28,6 +28,7 @@ pub mod capture;
 pub mod compat;
 pub mod coordinator;
 pub mod counts;
+pub mod errant;
 pub mod ids;
 pub mod lease;
 pub mod line;

@@ -46,6 +46,8 @@ pub enum PeerRequest {
     Preflight(crate::preflight::Check),
     /// Probe the advertised address of this member's server. The reply is `Obstacle`. An agent that does not know it answers 400.
     ProbeServer(MemberId),
+    /// Commit empty transactions with these errant GTIDs; for a MySQL primary. An agent that does not know it answers 400.
+    CoverErrant(crate::Position),
     /// Remove this member, or say what stands against it; for the leader.
     Retire {
         /// Whom.

@@ -11,6 +11,7 @@ mod copy;
 mod ddl_log;
 mod dump;
 mod engine;
+mod errant;
 mod external;
 mod hold;
 mod launch;

@@ -21,6 +21,7 @@ mod copy_watch;
 mod donor_relay;
 mod dump;
 mod dump_job;
+mod errant;
 mod external;
 mod gate;
 mod hand_on;
@@ -477,6 +478,10 @@ impl Tls for Mysql {
 
 #[async_trait]
 impl BinlogReplication for Mysql {
+    fn errant(&self) -> Option<&dyn ErrantTransactions> {
+        Some(self)
+    }
+
     async fn keep_places(&self, outside: usize, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("reserve connection slots for replicas", deadline);
         if outside > 0 {

@@ -1,5 +1,6 @@
 //! Code shared by MySQL and MariaDB.
 
+pub(crate) mod binlog_tail;
 pub(crate) mod blockers;
 pub(crate) mod clients;
 pub(crate) mod column;

@@ -13,7 +13,7 @@ mod security;
 pub use data::{Backup, Import, Reclone};
 pub use health::Health;
 pub use lifecycle::Lifecycle;
-pub use optional::{BinlogReplication, ClientControl, ProxyProtocol, WalRecovery, WalRetention};
+pub use optional::{BinlogReplication, ClientControl, ErrantTransactions, ProxyProtocol, WalRecovery, WalRetention};
 pub use proxy::ProxyLookups;
 use regent_core::EngineKind;
 pub use replication::{Replication, SyncReplication};

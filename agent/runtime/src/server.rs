@@ -6,6 +6,7 @@ pub(crate) mod counters;
 pub(crate) mod cpu_saturation;
 pub(crate) mod dead_clients;
 pub(crate) mod drain;
+pub(crate) mod errant;
 pub(crate) mod inspector;
 pub(crate) mod mount_guard;
 pub(crate) mod ops;

@@ -66,6 +66,7 @@ pub(crate) struct Shared {
     pub(crate) unreachable: watch::Sender<Option<String>>,
     /// Why the data volume cannot be used.
     pub(crate) unmounted: watch::Sender<Option<String>>,
+    pub(crate) errant: watch::Sender<Option<crate::server::errant::Suspects>>,
     /// For the start that runs.
     pub(crate) aid: watch::Sender<Aid>,
     /// No majority has been heard of for a whole lease.

@@ -174,6 +174,13 @@ fn unfit(
     }
 }
 
+/// A `FLUSH` on another replica makes that one look more advanced. That must not roll back a switchover to `target`.
+fn lacks_only_errant(state: &ClusterState, target: &Candidate, other: &Candidate) -> bool {
+    let began_at = state.primary.as_ref().and_then(|primary| primary.began_at.as_ref());
+    let has_history = began_at.is_some_and(|began_at| target.position.contains(&acknowledged(state, &other.position, began_at)));
+    has_history && !target.wrong && target.position.timeline().is_none()
+}
+
 /// Right rows first, and most history, then whom somebody asked for, then who stays, then whom readers of changes can go on with, then priority, then the least to apply, then the lowest id.
 fn is_better(
     state: &ClusterState,
@@ -192,6 +199,12 @@ fn is_better(
     }
     if late(candidate) != late(against) {
         return late(against);
+    }
+    if preferred == Some(id) && lacks_only_errant(state, candidate, against) {
+        return true;
+    }
+    if preferred == Some(other) && lacks_only_errant(state, against, candidate) {
+        return false;
     }
     let contains = (candidate.position.contains(&against.position), against.position.contains(&candidate.position));
     match contains {

@@ -43,7 +43,9 @@ impl Member {
         let again = Op::Follow { primary, acknowledges, unsynced, primary_holds: None, mine: None };
         // Before its receiver is set up anew, all that came is applied: one that lags would receive nothing meanwhile.
         let may_pause = self.status.as_ref().is_none_or(|(_, facts)| !facts.streams() || facts.lag_ms < PAUSE_MAX_MS);
-        if may_pause && std::mem::take(&mut self.follow_anew) {
+        // A stopped applier never catches up.
+        let has_error = self.facts().is_some_and(|facts| !facts.error.is_empty());
+        if (may_pause || (has_error && self.config.engine == EngineKind::Mariadb)) && std::mem::take(&mut self.follow_anew) {
             return Some(again);
         }
         let facts = &self.status.as_ref()?.1;

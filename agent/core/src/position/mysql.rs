@@ -30,6 +30,13 @@ impl GtidSet {
         normalise(intervals);
     }
 
+    /// Each GTID, as its source and its number.
+    pub fn each(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.sources.iter().flat_map(|(source, intervals)| {
+            intervals.iter().flat_map(|(first, last)| *first..=*last).map(move |number| (source.as_str(), number))
+        })
+    }
+
     /// Both sets together.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {

@@ -358,6 +358,10 @@ impl Tls for Mariadb {
 
 #[async_trait]
 impl BinlogReplication for Mariadb {
+    fn errant(&self) -> Option<&dyn ErrantTransactions> {
+        Some(self)
+    }
+
     async fn keep_places(&self, outside: usize, deadline: Duration) -> Result<(), EngineError> {
         self.places.keep(&self.control, outside, &Call::new("reserve connection slots for replicas", deadline)).await
     }

@@ -70,7 +70,7 @@ pub(super) async fn freeze(sql: &mut Session, call: &Call, reach: Option<&Positi
 /// was received: it is replayed.
 async fn carry_on(sql: &mut Session, call: &Call) -> Result<Snapshot, EngineError> {
     let now = Snapshot::read(sql, call).await?;
-    if now.channel.as_ref().is_none_or(|channel| channel.applier || channel.diverged()) {
+    if now.channel.as_ref().is_none_or(|channel| channel.applier || (channel.diverged() && !channel.met_errant())) {
         return Ok(now);
     }
     match relay::replay(sql, &call.within(REPLAY.min(call.left() / 2))).await {

@@ -72,6 +72,8 @@ pub(super) struct Channel {
     pub(super) receiver_error: String,
     pub(super) applier_errno: u64,
     pub(super) applier_error: String,
+    /// The applier failed after it had begun a statement. DDL or a non-transactional change may have taken effect.
+    pub(super) failed_in_statement: bool,
     /// Newest GTID per domain that was received completely; empty after a restart.
     pub(super) received: String,
     /// The source's binlog that is read; empty until the source has sent something.
@@ -215,6 +217,7 @@ impl Channel {
             receiver_error: text("Last_IO_Error"),
             applier_errno: row.number("Last_SQL_Errno").unwrap_or(0),
             applier_error: without_values(row.text("Last_SQL_Error")),
+            failed_in_statement: row.text("Last_SQL_Error").contains("on query"),
             received: text("Gtid_IO_Pos"),
             source_log: text("Master_Log_File"),
             source_position: text("Read_Master_Log_Pos"),
@@ -247,6 +250,11 @@ impl Channel {
             (0, number) => format!("{} ({number})", self.receiver_error),
             (number, _) => format!("{} ({number})", self.applier_error),
         }
+    }
+
+    /// Whether the applier stopped cleanly at an errant transaction. The error stays after that has been removed.
+    pub(super) fn met_errant(&self) -> bool {
+        self.applier_errno == OUT_OF_ORDER && !self.failed_in_statement
     }
 
     /// Whether only a reclone helps: the source lacks what we ask for, or our rows are not the source's rows.

@@ -200,7 +200,7 @@ impl Mysql {
             Err(failed) => return Err(failed.into()),
         };
         let errant = errant(&held.minus(&gtids(row.text("executed"), call)?), row.text("uuid"));
-        if errant.count() > 0 {
+        if errant.count() > 0 && (upstream.member.is_outside() || !self.are_harmless(&errant, call).await?) {
             return Err(call.error(Fault::Diverged, format!("the primary lacks {errant}, which this server holds")));
         }
         let missing = gtids(row.text("purged"), call)?.minus(&held);
@@ -208,6 +208,13 @@ impl Mysql {
             return Err(call.error(Fault::Diverged, format!("the primary has purged {missing}, which this server lacks")));
         }
         Ok(())
+    }
+
+    async fn are_harmless(&self, errant: &GtidSet, call: &Call) -> Result<bool, EngineError> {
+        match super::errant::check_harmless(&mut self.admin_port.connect(call).await?, call, errant.clone()).await {
+            Err(error) if matches!(error.fault, Fault::Diverged | Fault::Server) => Ok(false),
+            checked => checked.map(|()| true),
+        }
     }
 
     /// A former primary with nothing in its relay logs. Semi-sync as a source ends up to a second after it is switched off

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use regent_core::MemberId;
+use regent_core::{MemberId, Position};
 
 use crate::{Donor, EngineError, Host, postgres};
 
@@ -92,6 +92,11 @@ pub trait ClientControl: Send + Sync {
 /// Maintenance for binlog replication (MySQL, MariaDB).
 #[async_trait]
 pub trait BinlogReplication: Send + Sync {
+    /// The default keeps implementations of the released trait compiling. With `None`, an errant transaction costs a reclone.
+    fn errant(&self) -> Option<&dyn ErrantTransactions> {
+        None
+    }
+
     /// Makes connection slots available on this primary for `outside` disconnected replicas, because clients may have taken them
     /// all. 0 restores the user's connection limit.
     ///
@@ -117,6 +122,24 @@ pub trait BinlogReplication: Send + Sync {
     /// # Errors
     /// As [`crate::traits::Health::status`].
     async fn hand_on(&self, runs_on: bool, deadline: Duration) -> Result<(), EngineError>;
+}
+
+/// Reconciles errant transactions that changed no data ([`regent_core::errant`]).
+#[async_trait]
+pub trait ErrantTransactions: Send + Sync {
+    /// Reads from the binlog what this replica has logged beyond `primary`, apart from transactions of the primary's own `origin`.
+    /// Returns the argument for [`Self::repair`], or `None` if there is nothing to repair. Changes nothing.
+    ///
+    /// # Errors
+    /// [`crate::Fault::Diverged`]: a transaction may have changed data, or is no longer in the binlog.
+    async fn inspect(&self, primary: &Position, origin: &str, deadline: Duration) -> Result<Option<Position>, EngineError>;
+
+    /// MySQL, on the primary: commits an empty transaction for each GTID that was `found`.
+    /// MariaDB, on the replica: removes them by resetting the binlog, keeping its own GTIDs up to `primary`.
+    ///
+    /// # Errors
+    /// [`crate::Fault::Refused`]: inspect again, and retry. [`crate::Fault::Diverged`]: only a reclone helps.
+    async fn repair(&self, found: &Position, primary: &Position, deadline: Duration) -> Result<(), EngineError>;
 }
 
 /// Client addresses that the router passes on (MariaDB).

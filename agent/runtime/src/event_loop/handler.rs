@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::Event;
 use crate::membership::members;
 use crate::security::{database_ca, passwords};
-use crate::server::{clone_stream, preflight, reachability};
+use crate::server::{clone_stream, errant, preflight, reachability};
 use crate::shared::Shared;
 
 /// Answers other agents.
@@ -78,6 +78,7 @@ impl PeerHandler for Handler {
             },
             PeerRequest::Preflight(check) => PeerReply::Preflight(preflight::answer(self.engine.as_deref(), check).await),
             PeerRequest::ProbeServer(member) => PeerReply::Obstacle(reachability::probe(&self.shared, member).await),
+            PeerRequest::CoverErrant(gtids) => errant::cover(self.engine.as_deref(), &gtids).await,
             PeerRequest::Retire { member, force, dry_run } => members::retire(&self.shared, member, force, dry_run).await,
             PeerRequest::Reinit => {
                 self.shared.reinit().await;

@@ -114,6 +114,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
         crate::security::user_accounts::keep(&shared, engine, &config);
         crate::data::snapshot_barrier::keep(&shared, engine);
         tokio::spawn(crate::server::reachability::watch(Arc::clone(&shared)));
+        tokio::spawn(crate::server::errant::watch(Arc::clone(&shared), Arc::clone(engine)));
         cdc::keep(&shared, engine, plain.clone());
         if let Some(move_in) = config.move_in.as_ref().filter(|move_in| move_in.logical) {
             crate::standby::logical::keep(&shared, engine, move_in);
@@ -243,6 +244,7 @@ fn share(
         outgrown: watch::Sender::default(),
         unreachable: watch::Sender::default(),
         unmounted: watch::Sender::default(),
+        errant: watch::Sender::default(),
         aid: watch::Sender::default(),
         cut_off: AtomicBool::new(false),
         cluster_wanted: AtomicU64::new(0),

@@ -1,6 +1,7 @@
 //! Runs the core's operations on the local server through the engine and the supervisor, each within its deadline.
 
 mod address;
+mod errant;
 mod follow;
 mod freeze;
 mod reclone;

@@ -126,7 +126,7 @@ impl Prober {
             if let Some(version) = result.as_ref().ok().and_then(|status| version_number(&status.version)) {
                 self.shared.server_version.store(version, Ordering::Relaxed);
             }
-            let input = match result {
+            let input = match result.map(|status| super::errant::observe(&self.shared, status)) {
                 Ok(status) => Input::Status(Box::new(facts(status, self.disk_works(), self.is_outdated()))),
                 Err(error) if self.is_shown_only(&error) => continue,
                 Err(error) => Input::Probed { kind: ProbeKind::Kept, took: begun.elapsed(), error: Some(error.to_string()) },

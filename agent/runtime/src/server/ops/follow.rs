@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{ASK_PRIMARY, Operator, SHORT, host_for_replication};
 use crate::security::replication_tls;
+use crate::server::errant::INSPECT;
 
 /// Removal of a directory that a copy has replaced.
 const REMOVE_OLD: Duration = Duration::from_secs(60);
@@ -45,7 +46,7 @@ impl Operator {
         let unproved = site.is_some_and(|site| !site.may_replace(&self.state.borrow()));
         let compared = async {
             match holds {
-                None if !unproved => Ok(None),
+                None if !unproved => self.remove_suspects(&superseded).await.map(|()| None),
                 holds => self.compare(primary, holds, mine, &superseded).await.map(Some),
             }
         };
@@ -72,7 +73,9 @@ impl Operator {
         if let Some(site) = site {
             self.change_source(site, &upstream).await?;
         }
-        self.start_replication(&upstream).await?;
+        if let Err(error) = self.start_replication(&upstream).await {
+            return Err(self.unless_errant(error, &upstream.superseded).await);
+        }
         if let Some((site, now)) = site.zip(now) {
             site.follows(now, &state).await;
         }
@@ -118,9 +121,18 @@ impl Operator {
         if let Some(known) = known.filter(|known| known.contains(&mine)) {
             return Ok(known);
         }
-        tokio::select! {
-            told = self.ask_primary(primary, mine) => told,
+        let mine = match self.remove_errant(INSPECT, superseded).await {
+            Ok(true) => self.engine.status(SHORT).await?.position,
+            Err(error) if error.fault != Fault::Diverged => return Err(error),
+            _ => mine,
+        };
+        let told = tokio::select! {
+            told = self.ask_primary(primary, mine, superseded) => told,
             () = superseded.cancelled() => Err(EngineError::new("follow", Fault::Refused, "a newer command is pending".to_owned())),
+        };
+        match told {
+            Err(error) => Err(self.unless_errant(error, superseded).await),
+            told => told,
         }
     }
 
@@ -141,12 +153,17 @@ impl Operator {
         }
     }
 
-    async fn ask_primary(&self, primary: MemberId, mine: Position) -> Result<Position, EngineError> {
+    async fn ask_primary(
+        &self,
+        primary: MemberId,
+        mine: Position,
+        superseded: &CancellationToken,
+    ) -> Result<Position, EngineError> {
         if primary.is_outside() {
             return self.ask_outside(&mine).await;
         }
         let until = Instant::now() + BELIEVE_DIVERGED;
-        let mut newest = None;
+        let (mut newest, mut may_be_harmless) = (None, true);
         loop {
             if let Ok(PeerReply::Member(view)) =
                 self.shared.consensus().call(primary, PeerRequest::MemberStatus, ASK_PRIMARY).await
@@ -155,6 +172,14 @@ impl Operator {
             {
                 if held.contains(&mine) {
                     return Ok(held);
+                }
+                if may_be_harmless {
+                    match self.with_harmless(&held, superseded).await {
+                        Ok(tolerated) if tolerated.contains(&mine) => return Ok(tolerated),
+                        Ok(_) => {}
+                        Err(error) if error.fault == Fault::Diverged => may_be_harmless = false,
+                        Err(error) => return Err(error),
+                    }
                 }
                 // A fork is no matter of the report's age.
                 let forked =

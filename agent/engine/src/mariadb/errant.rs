@@ -1,0 +1,113 @@
+//! Removes harmless errant transactions from a replica.
+//!
+//! Such a transaction takes the sequence number of the primary's next one, so in GTID strict mode the applier stops there. The
+//! primary cannot cover it, and only `RESET MASTER` takes a GTID back. The data and the relay logs stay.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use regent_core::Position;
+use regent_core::position::MariadbGtids;
+
+use super::Mariadb;
+use super::state::{Snapshot, numbers, parse};
+use crate::error::{EngineError, Fault};
+use crate::mysql_family::binlog_tail::BinlogTail;
+use crate::mysql_family::session::{Call, Session, literal};
+use crate::traits::ErrantTransactions;
+
+/// `ER_BINLOG_MUST_BE_EMPTY`: a client has logged another statement since the reset.
+const NOT_EMPTY: u16 = 1956;
+
+#[async_trait]
+impl ErrantTransactions for Mariadb {
+    async fn inspect(&self, primary: &Position, _origin: &str, deadline: Duration) -> Result<Option<Position>, EngineError> {
+        let Position::Mariadb(primary) = primary else { return Ok(None) };
+        let call = &Call::new("inspect errant transactions", deadline);
+        let sql = &mut self.logged.connect(call).await?;
+        let now = Snapshot::read(sql, call).await?;
+        let (me, logged) = (self.server_id(), parse(&now.binlog_state)?);
+        // Strict mode lets nothing follow them, so they are the end of the binlog.
+        let shared = without_own(&now.executed()?, me, primary).into_iter().filter(|(domain, ..)| *domain == 0);
+        let last_shared = shared.map(|(.., number)| number).max().unwrap_or(0);
+        let errant = last_shared.saturating_add(1)..=logged.newest_of(0, me);
+        if errant.is_empty() {
+            return Ok(None);
+        }
+        check_harmless(sql, call, me, errant).await?;
+        Ok(Some(Position::Mariadb(logged)))
+    }
+
+    async fn repair(&self, found: &Position, primary: &Position, deadline: Duration) -> Result<(), EngineError> {
+        let (Position::Mariadb(found), Position::Mariadb(primary)) = (found, primary) else { return Ok(()) };
+        let call = &Call::new("remove errant transactions", deadline);
+        let sql = &mut *self.control(call).await?;
+        // A long statement may delay the stop. Nothing is changed yet, so that is no reason to kill the server.
+        sql.run(call, "STOP SLAVE SQL_THREAD").await.map_err(|failed| call.error(Fault::Refused, failed.to_string()))?;
+        let now = Snapshot::read(sql, call).await?;
+        if now.channel.as_ref().is_some_and(|channel| channel.failed_in_statement) {
+            return Err(call.error(Fault::Diverged, "an errant transaction interrupted a statement that cannot be rolled back"));
+        }
+        if !now.read_only || parse(&now.binlog_state)? != *found {
+            return Err(call.error(Fault::Refused, "clients are still logging statements on this replica"));
+        }
+        reset(sql, call, &now.binlog_state, &without_own(found, self.server_id(), primary)).await?;
+        // If the receiver has stopped too, this would discard the relay logs. The next freeze or follow replays them.
+        if Snapshot::read(sql, call).await?.channel.is_some_and(|channel| !channel.receiver_stopped()) {
+            sql.run(call, "START SLAVE SQL_THREAD").await?;
+        }
+        Ok(())
+    }
+}
+
+impl Mariadb {
+    fn server_id(&self) -> u32 {
+        u32::try_from(self.config.member.0).unwrap_or(u32::MAX)
+    }
+}
+
+/// `state` with only those GTIDs of `me` that the primary has. The server takes the last entry of a domain for its newest.
+fn without_own(state: &MariadbGtids, me: u32, primary: &MariadbGtids) -> Vec<(u32, u32, u64)> {
+    let limit = |domain, server| if (domain, server) == (0, me) { primary.newest_of(0, me) } else { u64::MAX };
+    let mut kept: Vec<_> =
+        state.origins().map(|(domain, server, number)| (domain, server, number.min(limit(domain, server)))).collect();
+    kept.retain(|(.., number)| *number > 0);
+    kept.sort_by_key(|(domain, _, number)| (*domain, *number));
+    kept
+}
+
+async fn check_harmless(sql: &mut Session, call: &Call, me: u32, errant: RangeInclusive<u64>) -> Result<(), EngineError> {
+    let (mut tail, mut next) = (BinlogTail::open(sql, call).await?, *errant.end());
+    while errant.contains(&next) {
+        let gtid = format!("0-{me}-{next}");
+        match tail.previous(sql, call).await? {
+            // It is of another domain, or was logged after the state was read.
+            Some(other) if numbers(&other.gtid).get(&0).is_none_or(|number| number > errant.end()) => {}
+            Some(transaction) if transaction.gtid == gtid && transaction.is_harmless => next -= 1,
+            _ => return Err(call.error(Fault::Diverged, format!("{gtid} may have changed data"))),
+        }
+    }
+    Ok(())
+}
+
+/// One compound statement, so that the server restores the GTID state even if the agent dies after the reset.
+async fn reset(sql: &mut Session, call: &Call, before: &str, kept: &[(u32, u32, u64)]) -> Result<(), EngineError> {
+    let after = kept.iter().map(|(domain, server, number)| format!("{domain}-{server}-{number}")).collect::<Vec<_>>().join(",");
+    let statement = format!(
+        "BEGIN NOT ATOMIC DECLARE tries, failures INT DEFAULT 0; \
+         DECLARE CONTINUE HANDLER FOR {NOT_EMPTY} SET failures = failures + 1; \
+         IF @@GLOBAL.gtid_binlog_state = {} THEN \
+         REPEAT SET tries = tries + 1; RESET MASTER; SET GLOBAL gtid_binlog_state = {}; \
+         UNTIL failures < tries OR tries = 1000 END REPEAT; END IF; END",
+        literal(before),
+        literal(&after)
+    );
+    match sql.run(call, &statement).await {
+        // The server refuses while a CDC consumer or a standby cluster reads this binlog.
+        Err(failed) if failed.fault() == Fault::Server => return Err(call.error(Fault::Diverged, failed.to_string())),
+        other => other?,
+    }
+    let is_restored = parse(&Snapshot::read(sql, call).await?.binlog_state)?.contains(&parse(&after)?);
+    is_restored.then_some(()).ok_or_else(|| call.error(Fault::Diverged, "the GTID state was not restored after the reset"))
+}

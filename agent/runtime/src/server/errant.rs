@@ -1,0 +1,126 @@
+//! Notices errant transactions on a replica, and starts their repair ([`regent_core::errant`]).
+//!
+//! ```text
+//!   status ─► suspects ─┬─ MySQL:   inspect the binlog ─► the primary commits empty transactions
+//!                       └─ MariaDB: follow again, which inspects and resets the binlog (`ops::errant`)
+//! ```
+
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use regent_core::member::Input;
+use regent_core::message::{PeerReply, PeerRequest};
+use regent_core::retry::ERRANT_REPAIR;
+use regent_core::state::Primary;
+use regent_core::{EngineKind, Epoch, Position, errant};
+use regent_engine::traits::{DatabaseEngine, ErrantTransactions};
+use regent_engine::{Fault, Status};
+use tokio::time::timeout;
+
+use crate::event_loop::Event;
+use crate::shared::Shared;
+
+/// Deadline for reading the binlog.
+pub(crate) const INSPECT: Duration = Duration::from_secs(30);
+/// Deadline of a repair.
+pub(crate) const REPAIR: Duration = Duration::from_secs(10);
+/// How the status of a MariaDB replica ends when its applier has met an errant transaction.
+const OUT_OF_ORDER: &str = "(1950)";
+
+/// What may need a repair. Any change starts the attempts again.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Suspects {
+    epoch: Epoch,
+    gtids: Option<Position>,
+    blocks_applier: bool,
+}
+
+pub(crate) fn of(engine: &dyn DatabaseEngine) -> Option<&dyn ErrantTransactions> {
+    engine.binlog_replication()?.errant()
+}
+
+/// The primary, if that is another member. An outdated state does not count: this member may have been primary since.
+pub(crate) fn primary(shared: &Shared) -> Option<Primary> {
+    let newest = shared.snapshot.read().unwrap_or_else(PoisonError::into_inner).0.epoch;
+    let primary = shared.consensus().state().borrow().state.primary.clone()?;
+    let is_current = newest != Epoch::default() && primary.epoch >= newest;
+    (is_current && primary.member != shared.me && !primary.member.is_outside()).then_some(primary)
+}
+
+/// Notes the suspects in `status`. An applier that they block does not count as diverged before they are inspected.
+pub(crate) fn observe(shared: &Shared, mut status: Status) -> Status {
+    if status.position.timeline().is_some() {
+        return status;
+    }
+    let stands_by = shared.consensus().state().borrow().state.stands_by();
+    let blocked = status.receiver.as_mut().filter(|receiver| !stands_by && receiver.error.ends_with(OUT_OF_ORDER));
+    let blocks_applier = blocked.is_some_and(|receiver| std::mem::take(&mut receiver.diverged));
+    let suspects = primary(shared).and_then(|primary| {
+        let gtids = errant::suspects(shared.me, &status.position, &primary);
+        (blocks_applier || gtids.is_some()).then_some(Suspects { epoch: primary.epoch, gtids, blocks_applier })
+    });
+    if *shared.errant.borrow() != suspects {
+        shared.errant.send_replace(suspects);
+    }
+    status
+}
+
+/// Sleeps until there are suspects.
+pub(crate) async fn watch(shared: Arc<Shared>, engine: Arc<dyn DatabaseEngine>) {
+    let (mut suspects, mut attempts) = (shared.errant.subscribe(), 0);
+    loop {
+        let has_suspects = suspects.borrow_and_update().is_some();
+        let is_settled = !has_suspects || attempt(&shared, &*engine).await;
+        attempts += 1;
+        let pause = ERRANT_REPAIR.pause(attempts).filter(|_| !is_settled);
+        if timeout(pause.unwrap_or(Duration::MAX), suspects.changed()).await.is_ok() {
+            attempts = 0;
+        }
+    }
+}
+
+/// Whether nothing is left to try.
+async fn attempt(shared: &Shared, engine: &dyn DatabaseEngine) -> bool {
+    if engine.kind() == EngineKind::Mariadb {
+        // The repair changes this member's position, so it must not run beside a freeze or a promotion.
+        shared.send(Event::Member(Box::new(Input::FollowAnew))).await;
+        return false;
+    }
+    let Some((errant, primary)) = of(engine).zip(primary(shared)) else { return false };
+    let covered = request_cover(shared, errant, &primary).await;
+    covered.inspect_err(|error| tracing::info!(%error, "Errant transactions are not covered yet")).is_ok()
+}
+
+async fn request_cover(shared: &Shared, errant: &dyn ErrantTransactions, primary: &Primary) -> anyhow::Result<()> {
+    let held = match shared.consensus().call(primary.member, PeerRequest::MemberStatus, REPAIR).await? {
+        PeerReply::Member(view) if view.writable => view.held,
+        _ => None,
+    };
+    let held = held.ok_or_else(|| anyhow::anyhow!("the primary has not reported its position"))?;
+    let found = match errant.inspect(&held, &primary.origin, INSPECT).await {
+        Err(error) if error.fault == Fault::Diverged => {
+            tracing::warn!(%error, "This replica has an errant transaction that only a reclone removes");
+            None
+        }
+        found => found?,
+    };
+    let Some(found) = found else { return Ok(()) };
+    match shared.consensus().call(primary.member, PeerRequest::CoverErrant(found), REPAIR).await? {
+        PeerReply::Done => Ok(()),
+        other => anyhow::bail!("the primary answered {other:?}"),
+    }
+}
+
+/// On a MySQL primary: answers [`PeerRequest::CoverErrant`].
+pub(crate) async fn cover(engine: Option<&dyn DatabaseEngine>, gtids: &Position) -> PeerReply {
+    let Some(errant) = engine.filter(|engine| engine.kind() == EngineKind::Mysql).and_then(of) else {
+        return PeerReply::Failed("this member has no MySQL server".to_owned());
+    };
+    match errant.repair(gtids, &Position::empty(EngineKind::Mysql), REPAIR).await {
+        Ok(()) => {
+            tracing::info!(%gtids, "Covered a replica's errant transactions, which changed no data");
+            PeerReply::Done
+        }
+        Err(error) => PeerReply::Failed(error.to_string()),
+    }
+}

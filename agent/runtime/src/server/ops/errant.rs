@@ -1,0 +1,90 @@
+//! Keeps harmless errant transactions from being taken for a diverged history.
+
+use std::time::Duration;
+
+use regent_core::{EngineKind, Position};
+use regent_engine::{EngineError, Fault};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::{Operator, SHORT};
+use crate::server::errant::{self, INSPECT, REPAIR};
+
+/// Scripts run such statements in a row. A binlog is reset only after this long without one.
+const QUIET: Duration = Duration::from_millis(100);
+
+// === impl Operator ===
+
+impl Operator {
+    /// MySQL: `held` by the primary, plus this replica's harmless errant transactions.
+    ///
+    /// The replica must attach before the primary can cover them, because that commit may need its acknowledgement.
+    pub(super) async fn with_harmless(&self, held: &Position, superseded: &CancellationToken) -> Result<Position, EngineError> {
+        let Position::Mysql(gtids) = held else { return Ok(held.clone()) };
+        match self.inspect(held, INSPECT, superseded).await? {
+            Some(Position::Mysql(found)) => Ok(Position::Mysql(gtids.union(&found))),
+            _ => Ok(held.clone()),
+        }
+    }
+
+    /// MariaDB: removes harmless errant transactions. Returns whether there were any.
+    pub(super) async fn remove_errant(&self, deadline: Duration, superseded: &CancellationToken) -> Result<bool, EngineError> {
+        let Some((errant, began_at)) = errant::of(&*self.engine).zip(self.mariadb_began_at()) else { return Ok(false) };
+        let Some(found) = self.inspect(&began_at, deadline, superseded).await? else { return Ok(false) };
+        sleep(QUIET).await;
+        errant.repair(&found, &began_at, REPAIR).await?;
+        tracing::warn!(%found, "Reset the binlog to remove errant transactions that changed no data. Use FLUSH LOCAL on a replica");
+        Ok(true)
+    }
+
+    /// The same for a replica that is already attached. It is not recloned while it can still apply.
+    pub(super) async fn remove_suspects(&self, superseded: &CancellationToken) -> Result<(), EngineError> {
+        if self.shared.errant.borrow().is_none() {
+            return Ok(());
+        }
+        match self.remove_errant(INSPECT, superseded).await {
+            Err(error) if error.fault == Fault::Diverged => {
+                match self.engine.status(SHORT).await.ok().and_then(|status| status.receiver) {
+                    Some(receiver) if receiver.diverged => {
+                        Err(EngineError::new("follow", Fault::Diverged, format!("{}; {error}", receiver.error)))
+                    }
+                    _ => Ok(()),
+                }
+            }
+            removed => removed.map(drop),
+        }
+    }
+
+    /// MariaDB: a client may log a statement after the histories were compared. If that explains `error`, the next attempt will succeed.
+    pub(super) async fn unless_errant(&self, error: EngineError, superseded: &CancellationToken) -> EngineError {
+        if error.fault != Fault::Diverged {
+            return error;
+        }
+        match self.remove_errant(INSPECT, superseded).await {
+            Ok(true) => EngineError::new("follow", Fault::Refused, "a client logged a statement on this replica meanwhile"),
+            Err(other) if other.fault != Fault::Diverged => other,
+            _ => error,
+        }
+    }
+
+    fn mariadb_began_at(&self) -> Option<Position> {
+        errant::primary(&self.shared)?.began_at.filter(|_| self.engine.kind() == EngineKind::Mariadb)
+    }
+
+    async fn inspect(
+        &self,
+        held: &Position,
+        deadline: Duration,
+        superseded: &CancellationToken,
+    ) -> Result<Option<Position>, EngineError> {
+        let Some((errant, primary)) = errant::of(&*self.engine).zip(errant::primary(&self.shared)) else { return Ok(None) };
+        match superseded.run_until_cancelled(errant.inspect(held, &primary.origin, deadline)).await {
+            None => Err(EngineError::new("follow", Fault::Refused, "a newer command is pending")),
+            // A binlog that cannot be read proves nothing harmless.
+            Some(Err(error)) if matches!(error.fault, Fault::Timeout | Fault::Server) => {
+                Err(EngineError::new("follow", Fault::Diverged, error.to_string()))
+            }
+            Some(found) => found,
+        }
+    }
+}
