@@ -28,6 +28,18 @@ pub struct View {
     /// Whether a write would succeed; `None` if the reply was too incomplete to tell.
     #[serde(default)]
     pub serving: Option<Serving>,
+    /// The changes of primary and the aborted switchovers, oldest first.
+    #[serde(default)]
+    pub history: Vec<PrimaryChange>,
+}
+
+/// An entry of the failover history.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct PrimaryChange {
+    pub(crate) member: u64,
+    pub(crate) former: Option<u64>,
+    pub(crate) at_ms: u64,
 }
 
 /// One member.
@@ -256,7 +268,7 @@ mod tests {
             member(3, "stopped"),
             member(10, "streaming"),
         ];
-        View { leader, primary: Some(primary), members, life: 0, kept_by: None, serving: None }
+        View { leader, primary: Some(primary), members, life: 0, kept_by: None, history: Vec::new(), serving: None }
     }
 
     #[test]

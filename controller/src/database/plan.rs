@@ -334,7 +334,7 @@ fn steps(database: &Database, seen: &ObservedState, course: &RolloutPlan, now: &
         steps.extend(found.volumes.iter().cloned().map(Step::Make));
     }
     if (differs || seen.lacks) && seen.unusable_claim.is_none() {
-        steps.extend(rollout::way(database, seen, &made.of, partition));
+        steps.extend(rollout::way(database, seen, &made.of, partition).filter(|_| rollout::may_switch_over(seen, now)));
         steps.extend(made.objects(partition).into_iter().map(Step::Apply));
     }
     steps

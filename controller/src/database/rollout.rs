@@ -1,6 +1,9 @@
 //! Which version the servers get, and which pod is replaced next.
 
+use std::time::Duration;
+
 use jiff::Timestamp;
+use regent_core::retry;
 
 use super::kind::{Database, Engine, Upgrade};
 use super::observed::ObservedState;
@@ -13,6 +16,8 @@ use super::{scale, serving, template, upgrade, witness};
 pub(super) const ANYWAY: &str = "regent.dev/replace-anyway";
 /// Nobody has served for so long, s: there is nothing that replacing more pods could stop.
 const DOWN: i64 = 60;
+/// A failed switchover counts toward the limit for this long.
+const FAILURES_COUNT: Duration = Duration::from_secs(24 * 3600);
 
 /// What servers get while another version is wanted than they have.
 #[derive(Clone, Debug, PartialEq)]
@@ -219,6 +224,16 @@ pub(super) fn way(database: &Database, seen: &ObservedState, made_of: &str, part
     let first = copies_of(view).filter_map(|copy| Some((number(copy)?, copy))).min().filter(|(first, _)| *first < own);
     let (_, to) = first.filter(|_| begins || !seen.renewed.contains(&own))?;
     Some(Step::MakeWay { pod: pod.to_owned(), to: to.to_owned() })
+}
+
+/// A StatefulSet that cannot be updated asks for [`way`] at every reconcile, and each rollback ends all sessions.
+pub(super) fn may_switch_over(seen: &ObservedState, now: &str) -> bool {
+    let now_ms = now.parse::<Timestamp>().map_or(0, |now| now.as_millisecond().unsigned_abs());
+    let history = seen.view.iter().flat_map(|view| view.history.iter().rev());
+    let failures = history.take_while(|change| change.former == Some(change.member));
+    let ages = failures.map(|change| Duration::from_millis(now_ms.saturating_sub(change.at_ms)));
+    let ages: Vec<Duration> = ages.filter(|age| *age < FAILURES_COUNT).collect();
+    ages.first().is_none_or(|newest| retry::SWITCHOVER.allows(u32::try_from(ages.len()).unwrap_or(u32::MAX), *newest))
 }
 
 /// Why no server may be restarted now.

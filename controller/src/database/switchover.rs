@@ -104,6 +104,7 @@ mod tests {
             life: 0,
             kept_by: None,
             serving: None,
+            history: Vec::new(),
             members: vec![member(0), member(1)],
         };
         ObservedState { view: Some(view), ..ObservedState::default() }

@@ -34,7 +34,7 @@ pub(in crate::database) fn healthy(database: &Database) -> ObservedState {
         set: Some(set),
         claims: (0..3).map(claim).collect(),
         renewed: (0..3).collect(),
-        view: Some(View { leader: Some(2), primary: Some(1), members, life: 0, kept_by: None, serving: None }),
+        view: Some(View { leader: Some(2), primary: Some(1), members, life: 0, kept_by: None, history: Vec::new(), serving: None }),
         password: Some("secret".to_owned()),
         told: Account::ALL.map(|account| (account, told(account))).into(),
         ..ObservedState::default()
@@ -258,6 +258,12 @@ fn a_primary_goes_to_the_pod_that_is_replaced_last_before_its_own_is() {
     assert_eq!(ways(&database, &seen), (None, 3), "the new pod is the first");
     database.spec.members = 3;
     assert_eq!(ways(&database, &seen), (Some(0), 4));
+    let now_ms = NOW.parse::<jiff::Timestamp>().unwrap().as_millisecond().unsigned_abs();
+    for (rollbacks, ago_s, way) in [(1, 10, None), (1, 40, Some(0)), (3, 3600, None), (3, 90_000, Some(0))] {
+        let rollback = json!({ "member": 3, "former": 3, "at_ms": now_ms - ago_s * 1000 });
+        seen.view.as_mut().unwrap().history = vec![serde_json::from_value(rollback).unwrap(); rollbacks];
+        assert_eq!(ways(&database, &seen).0, way, "{rollbacks} rollbacks, {ago_s} s ago");
+    }
     database.spec.restarts = Some("Sun 02:00-05:00".to_owned());
     assert_eq!(ways(&database, &seen), (None, 3), "none is replaced now");
 }
