@@ -289,6 +289,15 @@ rows:
     needs: [root, micromamba]
     seconds: 90
     run: chaos/data/run.sh $ENGINE test_dns.py
+  - name: planned-work
+    needs: [root, micromamba]
+    seconds: 300
+    run: chaos/data/run.sh $ENGINE test_planned.py
+  - name: errant
+    engines: [mysql, mariadb]
+    needs: [root, micromamba]
+    seconds: 240
+    run: chaos/data/run.sh $ENGINE test_errant.py
 
   # Migration and change data capture
   - name: adopt

@@ -4,6 +4,8 @@
 mod applying;
 #[path = "protocol/appointments.rs"]
 mod appointments;
+#[path = "protocol/automatic.rs"]
+mod automatic;
 #[path = "protocol/choosing.rs"]
 mod choosing;
 #[path = "protocol/commands.rs"]
