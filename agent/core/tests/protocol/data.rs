@@ -191,13 +191,23 @@ fn next_copy(b: &mut Machine, copy: u64, outcome: OpOutcome) -> (u64, u64) {
 }
 
 #[test]
-fn copies_that_lead_to_no_stream_follow_each_other_after_a_pause_that_doubles_up_to_ten_minutes() {
+fn copies_that_lead_to_no_stream_follow_each_other_after_a_pause_that_doubles_and_end_at_a_limit() {
     let (mut b, mut copy) = is_copied();
-    for pause in [0, 30, 60, 120, 240, 480, 600] {
+    for pause in [0, 30, 60, 120] {
         let (next, seconds) = next_copy(&mut b, copy, OpOutcome::Done);
         assert_eq!(seconds, pause);
         copy = next;
     }
+    b.step(Input::Exited { reason: "stopped".to_owned() });
+    let mut outputs = b.step(Input::OpDone { id: copy, outcome: OpOutcome::Done });
+    b.now += 3_600_000;
+    for outcome in [held(9), parted()] {
+        outputs.extend(b.sync(&outputs));
+        outputs = b.step(Input::OpDone { id: op(&outputs).expect("it starts and follows").0, outcome });
+    }
+    assert!(op(&outputs).is_none() && !copies(&mut b));
+    assert!(b.member.report(super::support::at(b.now)).trouble.contains("RetryLimitReached"));
+    assert!(matches!(op(&b.step(Input::Reinit)), Some((_, Op::Reclone { .. }))));
 }
 
 #[test]
