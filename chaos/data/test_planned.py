@@ -8,8 +8,9 @@ from contextlib import contextmanager
 import pytest
 from cluster import PROGRAMS, Cluster, Member
 from commands import error_of, run, wait_for, wait_for_answer
-from machine import USER, directory
+from machine import PASSWORD, USER, Install, directory
 from operating import logged, view, wait_in_sync, why_not
+from test_doctor import own_network
 
 
 class Host(Member):
@@ -17,13 +18,21 @@ class Host(Member):
 
     def __init__(self, cluster, number):
         super().__init__(cluster, number)
-        self.address, self.services = "127.0.0.1", {}
+        # Health probes use 127.0.0.1, so a firewall rule can tell them from the probes of other members.
+        self.address = self.first_address = "127.0.0.13" if number == 3 else "127.0.0.1"
+        self.services = {}
+
+    def entry(self):
+        """The other members keep the first address in their files."""
+        return super().entry() | self.addresses(self.first_address)
+
+    def addresses(self, host):
+        return {name: f"{host}:{self.ports[name]}" for name in ("peer", "api", "database")}
 
     def write_config(self):
         config, file, tls = json.loads(super().write_config().read_text()), self.home / "host.yaml", self.cluster.home / "tls"
         config["listen"]["host"] = self.address
-        # The other members keep the old address in their files.
-        config["members"][self.number - 1] |= {name: f"{self.address}:{self.ports[name]}" for name in ("peer", "api", "database")}
+        config["members"][self.number - 1] |= self.addresses(self.address)
         config["tls"] = {"ca": f"{tls}/ca.pem", "cert": f"{tls}/{self.name}.pem", "key": f"{tls}/{self.name}.key"}
         text = json.dumps(config | {"grace_ms": 10000})
         if not file.exists() or file.read_text() != text:
@@ -55,7 +64,8 @@ def certify(host):
 
 @pytest.fixture(scope="module")
 def hosts():
-    with Cluster() as shop:
+    install = Install()
+    with own_network(), Cluster(1, install) as shop:
         shop.members = [Host(shop, number) for number in (1, 2, 3)]
         shop.first = shop.members[0]
         for host in shop.members:
@@ -107,6 +117,24 @@ def test_an_address_change(shop):
     shop.ctl("switchover", "--to=m3", "--yes")
     shop.db.sql("INSERT INTO t VALUES (1)")
     assert shop.primary() is m3
+
+
+def test_a_target_that_becomes_unreachable_is_rolled_back(shop):
+    def rule(text):
+        syn = f"tcp dport {m3.ports['database']} ip daddr {m3.address} tcp flags syn"
+        run("nft", f"add table inet closed; delete table inet closed; table inet closed {{ chain input {{ type filter hook input priority 0; {syn} {text}; }}; }}")
+
+    m3, epoch = shop.members[2], view(shop)["epoch"]
+    rule("counter")
+    wait_for("a periodic probe, so that none is due", lambda: "packets 2" in run("nft", "list ruleset"), 30)
+    # The two probes before the switchover pass.
+    rule("numgen inc mod 1000 >= 2 drop")
+    url = f"http://127.0.0.1:{shop.first.ports['api']}/switchover"
+    run("curl", "-sS", "--fail-with-body", "--noproxy", "*", "--oauth2-bearer", PASSWORD, "--json", '{"to": "m3"}', url)
+    wait_for("a new epoch", lambda: view(shop)["epoch"] > epoch, 60)
+    run("nft", "delete table inet closed")
+    assert shop.primary() is shop.first
+    assert "AddressUnreachable" in view(shop)["history"][-1]["why"]
 
 
 def test_a_missing_mount(shop):

@@ -19,6 +19,11 @@ impl Replacement {
         if restart {
             words.extend(self.refused.iter().map(|(id, reason)| format!("{id}: {reason}")));
             words.push(self.refusal.clone());
+            // Another member could have been promoted, but the switchover named this one.
+            let target = self.to.filter(|_| self.refusal.is_empty());
+            words.extend(
+                target.and_then(|to| Some(format!("{to}: {}", String::from(self.answers.get(&to)?.answer.unfit.clone()?)))),
+            );
         }
         words.retain(|word| !word.is_empty());
         words.join("; ")
