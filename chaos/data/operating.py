@@ -11,8 +11,8 @@ from cluster import Cluster, Member
 from commands import wait_for
 
 
-def view(cluster: Cluster) -> Any:
-    return json.loads(cluster.ctl("list", "-o", "json"))
+def view(cluster: Cluster) -> dict[str, Any]:
+    return dict(json.loads(cluster.ctl("list", "-o", "json")))
 
 
 def why_not(member: Member) -> str:

@@ -45,7 +45,9 @@ class Host(Member):
         supervise = [PROGRAMS / "regent", "supervise", *paths, f"--user={USER}:{USER}", "--", install.server]
         for name in names or ("supervise", "agent", "archive"):
             with (self.home / "log").open("a") as log:
-                self.services[name] = subprocess.Popen(supervise if name == "supervise" else self.command(name), stdout=log, stderr=log)
+                self.services[name] = subprocess.Popen(
+                    supervise if name == "supervise" else self.command(name), stdout=log, stderr=log
+                )
 
     def stop(self):
         for name in ("archive", "agent", "supervise"):
@@ -59,7 +61,9 @@ class Host(Member):
 
 
 def certify(host):
-    return run(PROGRAMS / "regent", "certs", f"--dir={host.cluster.home}/tls", "--cluster=shop", f"--member={host.number}={host.address}")
+    return run(
+        PROGRAMS / "regent", "certs", f"--dir={host.cluster.home}/tls", "--cluster=shop", f"--member={host.number}={host.address}"
+    )
 
 
 @pytest.fixture(scope="module")
@@ -122,7 +126,8 @@ def test_an_address_change(shop):
 def test_a_target_that_becomes_unreachable_is_rolled_back(shop):
     def rule(text):
         syn = f"tcp dport {m3.ports['database']} ip daddr {m3.address} tcp flags syn"
-        run("nft", f"add table inet closed; delete table inet closed; table inet closed {{ chain input {{ type filter hook input priority 0; {syn} {text}; }}; }}")
+        chain = f"chain input {{ type filter hook input priority 0; {syn} {text}; }}"
+        run("nft", f"add table inet closed; delete table inet closed; table inet closed {{ {chain}; }}")
 
     m3, epoch = shop.members[2], view(shop)["epoch"]
     rule("counter")

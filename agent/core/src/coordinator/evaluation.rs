@@ -58,6 +58,9 @@ impl Coordinator {
         match verdict {
             Verdict::Appoint { .. } if wait_for_target => {}
             Verdict::Appoint { member, counted } => {
+                if let Some(replacement) = self.replacement.as_mut() {
+                    replacement.refusal.clear();
+                }
                 let candidate = candidates.get(&member);
                 if self.prefers_restart(now, Some(member), candidate) {
                     self.restart_in_place(now, lease_over, true);
