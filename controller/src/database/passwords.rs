@@ -211,7 +211,15 @@ mod tests {
 
     fn seen() -> ObservedState {
         let member = Member { id: 0, name: "shop-0".to_owned(), state: "running".to_owned(), ..Member::default() };
-        let view = View { leader: Some(0), primary: Some(0), life: 0, kept_by: None, history: Vec::new(), serving: None, members: vec![member] };
+        let view = View {
+            leader: Some(0),
+            primary: Some(0),
+            life: 0,
+            kept_by: None,
+            history: Vec::new(),
+            serving: None,
+            members: vec![member],
+        };
         let told = |user: &str| Told { user: user.to_owned(), password: "old".to_owned(), ..Told::default() };
         let told = Account::ALL.map(|account| (account, told(account.user())));
         ObservedState {

@@ -50,6 +50,9 @@ impl Runtime {
         let leader = leadership.leader.filter(listens).map(|leader| (leader, leadership.term));
         if leader != self.leader {
             self.leader = leader;
+            // A member that has moved may be elected. Until its address is committed, no renewal reaches it.
+            self.described = None;
+            self.describe();
             self.member_step(member::Input::Leader);
         }
     }

@@ -23,6 +23,7 @@ impl Runtime {
         // The next event may be long in coming.
         self.wanted = None;
         let before = self.member.state();
+        let leader_moved = self.leader.is_some_and(|(leader, _)| before.members.get(&leader) != state.members.get(&leader));
         if state.created.is_some()
             && (before.created.is_none() || before.settings != state.settings)
             && let Err(error) = state.settings.check_running(self.config.settings.election_max_ms())
@@ -37,6 +38,10 @@ impl Runtime {
             None => self.time_publication(&state),
         }
         self.member_step(member::Input::State(Arc::clone(&state)));
+        if leader_moved {
+            // The last renewal may have gone to its old address.
+            self.member_step(member::Input::Leader);
+        }
         if self.coordinator.is_some() {
             self.coordinator_step(coordinator::Input::State(state));
         }

@@ -34,7 +34,15 @@ pub(in crate::database) fn healthy(database: &Database) -> ObservedState {
         set: Some(set),
         claims: (0..3).map(claim).collect(),
         renewed: (0..3).collect(),
-        view: Some(View { leader: Some(2), primary: Some(1), members, life: 0, kept_by: None, history: Vec::new(), serving: None }),
+        view: Some(View {
+            leader: Some(2),
+            primary: Some(1),
+            members,
+            life: 0,
+            kept_by: None,
+            history: Vec::new(),
+            serving: None,
+        }),
         password: Some("secret".to_owned()),
         told: Account::ALL.map(|account| (account, told(account))).into(),
         ..ObservedState::default()

@@ -38,7 +38,15 @@ fn seen(bases: Vec<BaseStatus>, records: Vec<Backup>) -> ObservedState {
         ..BackupStatus::default()
     };
     ObservedState {
-        view: Some(View { leader: Some(1), primary: Some(1), members, life: 0, kept_by: None, history: Vec::new(), serving: None }),
+        view: Some(View {
+            leader: Some(1),
+            primary: Some(1),
+            members,
+            life: 0,
+            kept_by: None,
+            history: Vec::new(),
+            serving: None,
+        }),
         backups: Some(told),
         records,
         ..ObservedState::default()
