@@ -8,10 +8,9 @@ systemd-sysusers regent.conf
 systemctl daemon-reload || true
 
 if systemctl is-active --quiet regent-agent.service; then
-  echo 'Regent keeps running its previous version. To finish an upgrade:'
-  echo '  1. regentctl pause'
-  echo '  2. On each member in turn, the primary last: systemctl kill -s KILL regent-agent && systemctl try-restart regent-archive'
-  echo '  3. regentctl resume'
+  echo 'Regent keeps running its previous version. To finish an upgrade, run this on each member, the primary last:'
+  echo '  systemctl reload regent-agent && systemctl try-restart regent-archive'
+  echo "Before the next member, check that 'regentctl list' shows all replicas in sync."
 elif [ ! -e /etc/regent/regent.yaml ]; then
   echo "To create a cluster, run 'regent init'. To join one, run the 'regent join' line that it printed."
 fi

@@ -2,7 +2,9 @@
 //!
 //! The doc comments on commands and arguments are its `--help` text and the source of `docs/reference/regent.md`.
 
+mod children;
 mod failure;
+mod reload;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -17,6 +19,8 @@ use regent_node::pod::{existing_data, install, old_binaries, ownership};
 use regent_node::server::temporary;
 use regent_node::{config, logs, pod, setup};
 use regent_supervisor::{Namespace, Options};
+
+use crate::children::Children;
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
 
@@ -49,6 +53,14 @@ enum Command {
     Agent(AgentArgs),
     /// Run the supervisor and the agent together on a VM or bare-metal host.
     Run(AgentArgs),
+    /// Restart only the agent with the installed binary and the current configuration. The database server keeps running.
+    ///
+    /// An invalid configuration is refused, and the running agent continues. The command returns when the new agent is ready.
+    /// Clients of this member's router must reconnect. `systemctl reload regent-agent` runs this command.
+    #[command(after_help = "Examples:
+  regent reload --config /etc/regent/regent.yaml --dry-run
+  regent reload --config /etc/regent/regent.yaml")]
+    Reload(reload::Args),
     /// Run the supervisor, which starts and stops the database server.
     #[command(after_help = "Examples:
   regent supervise --socket /run/regent/supervisor.sock --data-dir /var/lib/regent/db/data --run-dir /run/regent/db -- mysqld")]
@@ -230,7 +242,7 @@ impl Command {
     /// The code of an error that has no more specific one.
     fn fallback_reason(&self) -> Reason {
         match self {
-            Self::Agent(_) | Self::Run(_) | Self::Restart => Reason::AgentFailed,
+            Self::Agent(_) | Self::Run(_) | Self::Restart | Self::Reload(_) => Reason::AgentFailed,
             Self::Supervise(_) => Reason::SupervisorFailed,
             Self::Proxy(_) => Reason::ProxyFailed,
             Self::Check { .. } => Reason::ConfigInvalid,
@@ -270,7 +282,8 @@ fn main() -> ExitCode {
                 Err(error) => Err(error),
             }
         }
-        Command::Agent(args) => agent(&args),
+        Command::Agent(args) => agent(&args, &Children::default()),
+        Command::Reload(args) => reload::run(&args),
         Command::Run(args) => run_both(&args),
         Command::Supervise(args) => match temporary::bind(args.bound_to) {
             Ok(()) => return run_supervisor(args),
@@ -331,9 +344,9 @@ fn main() -> ExitCode {
     }
 }
 
-fn agent(args: &AgentArgs) -> anyhow::Result<()> {
+fn agent(args: &AgentArgs, children: &Children) -> anyhow::Result<()> {
     // In a pod the settings are found later: that may take a while, and is logged.
-    let config = if args.kubernetes { None } else { Some(settings(args)?.0) };
+    let config = if args.kubernetes { None } else { Some(settings(args)?) };
     let logs = logs::start(args.log_format);
     regent_consensus::tls::install_provider();
     // Decisions, SQL and RPC are all short: one thread, and an idle agent wakes no other. What clients send is not: it has
@@ -342,7 +355,10 @@ fn agent(args: &AgentArgs) -> anyhow::Result<()> {
     let traffic = tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("router").enable_all().build()?;
     runtime.block_on(async {
         let (config, in_pod) = match config {
-            Some(config) => (config, None),
+            Some((config, path)) => {
+                reload::listen(&config, path, children);
+                (config, None)
+            }
             None => pod::start().await.map(|(config, in_pod)| (config, Some(in_pod)))?,
         };
         Box::pin(regent_runtime::run(config, logs, in_pod, traffic.handle())).await
@@ -362,8 +378,8 @@ fn run_both(args: &AgentArgs) -> anyhow::Result<()> {
         Reason::InvalidRequest.tag("--kubernetes is for `regent agent`: in a pod, the supervisor and the agent run separately")
     );
     let (config, path) = settings(args)?;
-    let mut child = None;
-    if let (Some(supervisor), Some(database)) = (&config.supervisor, &config.database) {
+    let mut children = Children::inherited();
+    if let (None, Some(supervisor), Some(database)) = (children.supervisor, &config.supervisor, &config.database) {
         anyhow::ensure!(
             !supervisor.command.is_empty(),
             Reason::ConfigInvalid.tag(format!("{}: `regent run` needs supervisor.command, for example [mysqld]", path.display()))
@@ -378,17 +394,13 @@ fn run_both(args: &AgentArgs) -> anyhow::Result<()> {
             command.arg("--root").arg(root);
         }
         command.arg("--").args(&supervisor.command);
-        child = Some(command.spawn()?);
+        children.supervisor = Some(rustix::process::Pid::from_child(&command.spawn()?));
     }
-    let archives = config.backup.is_some() && config.database.is_some() || config.is_backup_host();
-    let backups = archives.then(|| archiver::ArchiverProcess::start(path));
-    let result = agent(args);
-    drop(backups);
-    if let Some(mut child) = child {
-        // The server is stopped by now, or its lease ends: the supervisor may go.
-        archiver::terminate(&child);
-        child.wait()?;
+    if config.backup.is_some() && config.database.is_some() || config.is_backup_host() {
+        children.start_archiver(path);
     }
+    let result = agent(args, &children);
+    children.stop()?;
     result
 }
 
@@ -424,10 +436,10 @@ fn certs(args: &CertsArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn check(path: &std::path::Path) -> anyhow::Result<()> {
-    let config = config::Config::load_for_backups(path)?;
-    setup::check(&config)?;
-    setup::check_optional_files(&config)?;
+/// Checks everything that the agent reads. It may have no access to the credentials of the backup repository.
+fn check_agent(config: &config::Config) -> anyhow::Result<()> {
+    setup::check(config)?;
+    setup::check_optional_files(config)?;
     for (name, value) in config.database.iter().flat_map(|database| &database.server_settings) {
         regent_core::server_settings::check_run(config.engine, name, value)?;
     }
@@ -436,6 +448,12 @@ fn check(path: &std::path::Path) -> anyhow::Result<()> {
             .read()
             .map_err(|why| anyhow::anyhow!(Reason::ClientRulesInvalid.tag(format!("client authentication rules: {why}"))))?;
     }
+    Ok(())
+}
+
+fn check(path: &std::path::Path) -> anyhow::Result<()> {
+    let config = config::Config::load_for_backups(path)?;
+    check_agent(&config)?;
     // A plain witness uses only the schedule, and need not have the repository's keys.
     if let Some(backup) = config.backup.as_ref().filter(|_| config.database.is_some()) {
         regent_archive::Store::open(&backup.settings())?;

@@ -223,7 +223,7 @@ def start_backups():
     store = 'store: "file:///var/backups/regent", options_file: /etc/regent/s3'
     run("db1", f"echo 'exchange: /var/lib/regent/exchange\nbackup: {{ {store} }}' >> /etc/regent/regent.yaml")
     run("db1", "install -d -g regent-archive -m 2770 /var/lib/regent/exchange; install -m 640 /dev/null /etc/regent/s3")
-    run("db1", "systemctl kill -s KILL regent-agent; systemctl start regent-archive")
+    run("db1", "systemctl reload regent-agent; systemctl start regent-archive")
     run("db1", "! regentctl doctor", "…FAILED…backups…Permission denied…", poll=True)
     run("db1", "chgrp regent-archive /etc/regent/s3")
 
@@ -241,7 +241,7 @@ def test_restores_after_the_first_host_is_lost():
     run("db1", "systemctl stop 'regent-*'")
     # The next Raft leader has never heard from m1.
     for host in HOSTS[1:]:
-        run(host, "systemctl kill -s KILL regent-agent")
+        run(host, "systemctl reload regent-agent")
     run("db2", f"{sql} 'UPDATE orders SET id = 9' && regentctl restore {at} --dry-run", poll=True)
     run("db2", f"regentctl restore {at} --yes")
     run("db3", f"{sql} 'SELECT id FROM orders'", "7", poll=True)

@@ -1,0 +1,49 @@
+//! The child processes of `regent run`.
+
+use std::io;
+use std::path::Path;
+use std::process::Command;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use regent_dataops::archiver::ArchiverProcess;
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+
+/// Passes the supervisor's process ID across a reload.
+const SUPERVISOR: &str = "REGENT_RELOAD_SUPERVISOR";
+
+#[derive(Clone, Default)]
+pub(crate) struct Children {
+    pub(crate) supervisor: Option<Pid>,
+    archiver: Arc<Mutex<Option<ArchiverProcess>>>,
+}
+
+impl Children {
+    /// Finds the supervisor from before a reload, if it is still a running child of this process.
+    pub(crate) fn inherited() -> Self {
+        let pid = std::env::var(SUPERVISOR).ok().and_then(|pid| Pid::from_raw(pid.parse::<i32>().ok()?.max(0)));
+        Self { supervisor: pid.filter(|pid| matches!(waitpid(Some(*pid), WaitOptions::NOHANG), Ok(None))), ..Self::default() }
+    }
+
+    pub(crate) fn pass_to(&self, successor: &mut Command) {
+        successor.envs(self.supervisor.map(|pid| (SUPERVISOR, pid.as_raw_nonzero().to_string())));
+    }
+
+    pub(crate) fn start_archiver(&self, config: &Path) {
+        *self.archiver.lock().unwrap_or_else(PoisonError::into_inner) = Some(ArchiverProcess::start(config));
+    }
+
+    /// Waits for its exit. Returns whether there was one.
+    pub(crate) fn stop_archiver(&self) -> bool {
+        self.archiver.lock().unwrap_or_else(PoisonError::into_inner).take().is_some()
+    }
+
+    /// The server is stopped by now, or its lease ends, so the supervisor may go.
+    pub(crate) fn stop(self) -> io::Result<()> {
+        self.stop_archiver();
+        if let Some(pid) = self.supervisor {
+            kill_process(pid, Signal::TERM)?;
+            rustix::io::retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty()))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,118 @@
+//! The agent's side of a reload. It has its own thread, so the checks delay no lease renewal.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use regent_node::config::Config;
+
+use super::{ACCEPTED, POLL, RELOAD, identity, ports, socket_in};
+use crate::children::Children;
+
+const READ_LIMIT: Duration = Duration::from_secs(5);
+const CHECK_LIMIT: Duration = Duration::from_secs(30);
+
+struct Reloader {
+    binary: PathBuf,
+    config: PathBuf,
+    /// The flags that describe this agent to the check.
+    running: Vec<String>,
+    children: Children,
+}
+
+/// Accepts `regent reload` from now on. An agent that cannot, for example on a full disk, still runs.
+pub(crate) fn listen(config: &Config, path: &Path, children: &Children) {
+    // The path by which it was started may be a link that an upgrade repoints.
+    let called = std::env::args_os().next().map(PathBuf::from).filter(|path| path.is_absolute());
+    let running = ports(config).map(|port| format!("--running-on={port}")).chain([format!("--running-as={}", identity(config))]);
+    let reloader = Reloader {
+        binary: called.unwrap_or_else(regent_node::own_binary::path),
+        config: path.to_owned(),
+        running: running.collect(),
+        children: children.clone(),
+    };
+    let thread = thread::Builder::new().name("reload".to_owned());
+    if let Err(error) = bind(&config.directory).and_then(|listener| thread.spawn(move || reloader.serve(&listener))) {
+        tracing::warn!(%error, "This agent cannot be reloaded");
+    }
+}
+
+fn bind(directory: &Path) -> io::Result<UnixListener> {
+    fs::create_dir_all(directory)?;
+    let directory = File::open(directory)?;
+    let socket = socket_in(&directory);
+    // A second agent that was started by mistake leaves the first one's socket alone.
+    if UnixStream::connect(&socket).is_err() {
+        let _absent = fs::remove_file(&socket);
+    }
+    let listener = UnixListener::bind(&socket)?;
+    fs::set_permissions(&socket, Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+// === impl Reloader ===
+
+impl Reloader {
+    fn serve(&self, listener: &UnixListener) {
+        loop {
+            let Ok((mut client, _)) = listener.accept() else {
+                thread::sleep(POLL);
+                continue;
+            };
+            if let Err(error) = self.answer(&mut client) {
+                tracing::warn!("Reload refused: {error:#}");
+                let _gone = write!(client, "{error:#}");
+            }
+        }
+    }
+
+    fn answer(&self, client: &mut UnixStream) -> anyhow::Result<()> {
+        let mut request = [0];
+        client.set_read_timeout(Some(READ_LIMIT))?;
+        client.read_exact(&mut request)?;
+        self.check()?;
+        client.write_all(ACCEPTED.as_bytes())?;
+        if request != [RELOAD] {
+            return Ok(());
+        }
+        let had_archiver = self.children.stop_archiver();
+        tracing::info!(binary = %self.binary.display(), "Reloading the agent; the server keeps running");
+        let mut successor = Command::new(&self.binary);
+        self.children.pass_to(&mut successor);
+        let error = successor.args(std::env::args_os().skip(1)).exec();
+        if had_archiver {
+            self.children.start_archiver(&self.config);
+        }
+        bail!("cannot run {}: {error}", self.binary.display())
+    }
+
+    fn check(&self) -> anyhow::Result<()> {
+        let mut command = Command::new(&self.binary);
+        command.arg("reload").arg("--config").arg(&self.config).args(&self.running).stderr(Stdio::piped());
+        let mut child = command.spawn().with_context(|| format!("cannot run {}", self.binary.display()))?;
+        let until = Instant::now() + CHECK_LIMIT;
+        while child.try_wait()?.is_none() {
+            if Instant::now() >= until {
+                child.kill()?;
+            }
+            thread::sleep(POLL);
+        }
+        let output = child.wait_with_output()?;
+        let message = String::from_utf8_lossy(&output.stderr);
+        ensure!(
+            output.status.success() || !message.is_empty(),
+            "the check by {} ended with {}",
+            self.binary.display(),
+            output.status
+        );
+        ensure!(output.status.success(), "{}", message.trim().trim_start_matches("regent: "));
+        Ok(())
+    }
+}
