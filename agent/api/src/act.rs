@@ -11,6 +11,14 @@ use crate::backend::{ActError, Action, Backend};
 use crate::patroni::find;
 use crate::query::{Query, flag};
 
+/// The body of an action without other parameters.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DryRun {
+    #[serde(default)]
+    dry_run: bool,
+}
+
 /// The action that `POST path` asks for; `None` when there is no such path.
 pub(crate) fn action(path: &str, body: Value, backend: &dyn Backend, query: &Query) -> Result<Option<Action>, ActError> {
     // Not in the body: older agents refuse words that they do not know.
@@ -37,6 +45,7 @@ pub(crate) fn action(path: &str, body: Value, backend: &dyn Backend, query: &Que
         "/take-back" => Action::TakeBack { epoch: read::<TakeBack>(body)?.epoch },
         "/pause" => Action::Pause(true),
         "/resume" => Action::Pause(false),
+        "/stop" | "/start" => Action::SetStopped { stopped: path == "/stop", dry_run: read::<DryRun>(body)?.dry_run || dry_run },
         "/reinitialize" => {
             let wanted: Reinitialize = read(body)?;
             let member = match &wanted.member {

@@ -121,6 +121,13 @@ pub enum Action {
     },
     /// Automatic failover off (true) or on.
     Pause(bool),
+    /// Shut all servers down, or start them again.
+    SetStopped {
+        /// Whether to shut them down.
+        stopped: bool,
+        /// Check only.
+        dry_run: bool,
+    },
     /// New settings, checked already.
     SetSettings(Settings),
     /// Copy the data of a replica anew.

@@ -102,6 +102,8 @@ impl Handler {
             | "/take-back"
             | "/pause"
             | "/resume"
+            | "/stop"
+            | "/start"
             | "/reinitialize"
             | "/recover"
             | "/verify"

@@ -25,6 +25,7 @@ mod replacement;
 mod reports;
 mod restart;
 mod restoring;
+mod stop;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -76,6 +77,8 @@ pub struct Coordinator {
     pub(crate) demotions_refused: u32,
     /// When a restore in place was called off last.
     pub(crate) restore_ended: Option<Clocks>,
+    /// When this coordinator first saw that a stopped cluster is starting.
+    starting_since: Option<Clocks>,
     pub(crate) status: String,
     pub(crate) wall_ms: u64,
     pub(crate) out: VecDeque<Output>,
@@ -123,6 +126,7 @@ impl Coordinator {
             switchover_given_up: None,
             demotions_refused: 0,
             restore_ended: None,
+            starting_since: None,
             status: String::new(),
             wall_ms: 0,
             out: VecDeque::new(),
@@ -158,6 +162,9 @@ impl Coordinator {
         }
         if self.state.primary.is_none() {
             self.bootstrap(now);
+            return;
+        }
+        if self.waits_for_start(now) {
             return;
         }
         let wanted = match self.replacement {

@@ -51,6 +51,7 @@ pub mod server_settings;
 pub mod server_tls;
 pub mod serving;
 pub mod settings;
+pub mod shutdown;
 pub mod standby;
 pub mod state;
 pub mod time;

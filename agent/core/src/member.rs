@@ -34,6 +34,7 @@ mod report;
 mod restoring;
 mod server;
 mod serving;
+mod shutdown;
 mod starting;
 mod sync;
 
@@ -138,6 +139,7 @@ pub struct Member {
     pub(crate) trouble: String,
     /// Since when it is asked to stop, and for how long it may wait for a successor.
     pub(crate) leaving: Option<(Clocks, Duration)>,
+    shutdown: shutdown::Shutdown,
     pub(crate) serving_since: Option<Clocks>,
     /// See [`crate::message::Announce::awaits_replica`]: in this epoch.
     pub(crate) awaits_replica: Option<Epoch>,
@@ -243,6 +245,7 @@ impl Member {
             exchange_seq: 0,
             trouble: String::new(),
             leaving: None,
+            shutdown: shutdown::Shutdown::default(),
             serving_since: None,
             awaits_replica: None,
             moves: 0,

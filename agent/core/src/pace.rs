@@ -50,6 +50,7 @@ impl Member {
         }
         match (&self.server, &self.goal) {
             _ if self.config.witness => true,
+            (Server::Down { .. }, _) => self.is_stopped(),
             (Server::Up(What::Following { .. }), Goal::Follow { .. }) => self.follow_failures == 0 && !self.is_draining(),
             (Server::Up(What::Serving(epoch)), Goal::Serve { .. }) => {
                 let synchronous = self.state.sync.mode != SyncMode::Degraded;
@@ -68,6 +69,9 @@ impl Coordinator {
     /// When to give the next [`Tick`](crate::coordinator::Input::Tick), at the latest, from now.
     #[must_use]
     pub fn pace(&self, now: Clocks) -> Duration {
+        if self.state.stopped {
+            return REST;
+        }
         let calm = self.replacement.is_none() && self.request().is_none();
         let Some(primary) = self.state.primary.as_ref().filter(|_| calm) else { return TICK };
         if self.state.stands_by() && !matches!(primary.phase, Phase::Vacated { .. }) {

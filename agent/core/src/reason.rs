@@ -66,6 +66,8 @@ reasons! {
         "Check the replication password, and read the replica's server log.";
     AgentAborted: "The agent exited with status 70, because it could not continue safely.",
         "Read the logged reason. systemd or the kubelet restarts the agent.";
+    ClusterStopped: "The cluster was stopped with `regentctl stop`.",
+        "Run `regentctl start`.";
     DataTooNew: "A newer server version has changed the data directory.",
         "Run the newer version again, or reclone the member.";
     DataMismatch: "A table on this replica differs from the primary's.",

@@ -9,6 +9,7 @@ mod history;
 mod members;
 mod outside;
 mod restoring;
+mod stop;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -65,6 +66,9 @@ pub struct ClusterState {
     pub sync: SyncSet,
     /// No automatic failover while set.
     pub paused: bool,
+    /// All servers shut down and stay down while set.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
     /// A switchover that was asked for and has not ended.
     pub switchover: Option<Switchover>,
     /// How many were ever asked for.

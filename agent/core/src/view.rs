@@ -36,6 +36,9 @@ pub struct ClusterView {
     pub leader: Option<MemberId>,
     /// Whether automatic failover is off.
     pub paused: bool,
+    /// Whether `regentctl stop` is in force. The servers may still be shutting down.
+    #[serde(default)]
+    pub stopped: bool,
     /// The sync set.
     pub sync: SyncView,
     /// All members.
@@ -167,6 +170,12 @@ pub struct MemberView {
     /// It was primary a moment ago, and keeps no client session yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
+    /// Its agent is shutting down.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub leaving: bool,
+    /// Whether its agent knows `regentctl stop`.
+    #[serde(default)]
+    pub supports_stop: bool,
     /// Whether it is in the sync set.
     pub in_sync_set: bool,
     /// Whether this agent's Raft is leader.

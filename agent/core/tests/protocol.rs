@@ -50,6 +50,8 @@ mod replacing;
 mod restoring;
 #[path = "protocol/serving_verdict.rs"]
 mod serving_verdict;
+#[path = "protocol/shutdown.rs"]
+mod shutdown;
 #[path = "protocol/silence.rs"]
 mod silence;
 #[path = "protocol/support.rs"]

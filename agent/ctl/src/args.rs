@@ -120,6 +120,25 @@ pub(crate) enum Command {
     Pause,
     /// Enable automatic failover (leave maintenance mode).
     Resume,
+    /// Shut down all database servers cleanly, and keep them down until `start`.
+    ///
+    /// The primary closes its client sessions, the replicas catch up, and the last commit is archived. The agents keep running.
+    /// The cluster stays stopped across reboots.
+    #[command(after_help = "Examples:
+  regentctl stop --dry-run
+  regentctl stop --yes --output json")]
+    Stop {
+        #[command(flatten)]
+        options: crate::stop::Options,
+        /// Skip the confirmation prompt.
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Start a stopped cluster, and wait until it accepts writes.
+    #[command(after_help = "Examples:
+  regentctl start
+  regentctl start --wait 30m --output json")]
+    Start(crate::stop::Options),
     /// Show or change the cluster settings, which all members share.
     Config {
         #[command(subcommand)]

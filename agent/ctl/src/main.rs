@@ -27,6 +27,7 @@ mod proxies;
 mod restore;
 mod secret;
 mod settings;
+mod stop;
 mod tables;
 mod token;
 mod tunnels;
@@ -134,6 +135,8 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
         Command::TakeOver { change, lost, when_possible } => {
             change::take_over(&client, &change, (lost, when_possible), output).await
         }
+        Command::Stop { options, yes } => stop::stop(&client, &options, yes, output).await,
+        Command::Start(options) => stop::start(&client, &options, output).await,
         Command::Pause => change::pause(&client, true, output).await,
         Command::Resume => change::pause(&client, false, output).await,
         Command::Config { command: ConfigCommand::Show } => settings::show(&client, output).await,

@@ -55,6 +55,9 @@ pub(crate) fn headline(view: &ClusterView) -> String {
     };
     let leader = view.leader.map_or_else(|| "NONE".to_owned(), |leader| name(view, leader));
     let mut line = format!("{}  {engine}  epoch {}, {phase}  {mode}  raft leader {leader}", view.name, view.epoch.0);
+    if view.stopped {
+        line.push_str("  STOPPED");
+    }
     if view.paused {
         line.push_str("  PAUSED");
     }

@@ -14,6 +14,7 @@ mod inventory;
 mod process;
 mod restores;
 mod retention;
+mod shutdown;
 mod status;
 
 use std::collections::BTreeMap;
@@ -78,6 +79,8 @@ struct Archive {
     serves: Option<PrimaryTasks>,
     /// Whose data the cluster has ([`ClusterView::life`]).
     life: Option<u64>,
+    /// The agent's last answer. The final upload may come after the agent has exited.
+    last_view: Option<ClusterView>,
     source: Source,
     /// When the primary's process was asked how far it is.
     followed: Option<Instant>,
@@ -128,7 +131,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             match opened {
                 Ok(archive) => {
                     home = Some(archive.config.exchange().to_owned());
-                    if archive.run(&mut end, &orphaned).await? == StopCause::Ended {
+                    if Box::pin(archive.run(&mut end, &orphaned)).await? == StopCause::Ended {
                         return Ok(());
                     }
                 }
@@ -219,6 +222,7 @@ impl Archive {
             status: Status::new(config.exchange(), (&data, log), &store),
             serves: None,
             life: None,
+            last_view: None,
             source: source.clone(),
             followed: None,
             config,
@@ -257,11 +261,16 @@ impl Archive {
         }
         journal.abort();
         self.maker.end();
+        if over == StopCause::Ended {
+            self.finish().await;
+        }
         Ok(over)
     }
 
     /// Until the next round. What is found out about the store meanwhile is told at once.
     async fn rest(&mut self, next: Instant) {
+        // After a failed final upload, the retry waits for the next round.
+        let is_primary = self.serves.is_some() && self.final_position().is_none();
         loop {
             let news = async {
                 match &mut self.serves {
@@ -271,6 +280,7 @@ impl Archive {
             };
             tokio::select! {
                 () = sleep_until(next) => return,
+                () = shutdown::announced(self.config.exchange()), if is_primary => return,
                 news = news => self.status.look(news),
             }
             self.status.write().await;
@@ -279,7 +289,11 @@ impl Archive {
 
     async fn round(&mut self) -> anyhow::Result<()> {
         let asked = Timestamp::now();
-        let view = self.agent.cluster().await?;
+        let view = self.look().await;
+        if self.upload_tail().await? {
+            return Ok(());
+        }
+        let view = view?;
         if view.cluster_id.is_empty() {
             return Ok(());
         }
@@ -295,23 +309,35 @@ impl Archive {
         }
         let serving = me.and_then(|me| serving(&view, me, asked));
         self.reap_drill(&view).await;
-        self.maker.tend(&view, me.map(|me| me.id), &mut self.status).await;
+        if !view.stopped {
+            self.maker.tend(&view, me.map(|me| me.id), &mut self.status).await;
+        }
         let Some(serving) = serving else {
             self.status.rests();
             self.serves = None;
             self.follow(&view).await;
             return Ok(());
         };
+        if let Some(host) = self.serves.as_mut().and_then(|serves| serves.host.as_mut()) {
+            self.status.host_trouble(host.check(&view).await);
+        }
+        self.upload(&view, &serving, asked).await
+    }
+
+    async fn look(&mut self) -> anyhow::Result<ClusterView> {
+        let view = self.agent.cluster().await?;
+        self.last_view = Some(view.clone());
+        Ok(view)
+    }
+
+    async fn upload(&mut self, view: &ClusterView, serving: &Serving, asked: Timestamp) -> anyhow::Result<()> {
         self.status.serves();
         let id = founding_id(&view.cluster_id, view.life);
         if self.serves.as_ref().is_none_or(|serves| serves.founding != id) {
             self.serves = Some(self.begin(&view.name, id, asked).await?);
         }
-        let Some(PrimaryTasks { shipper, keeper, host, .. }) = &mut self.serves else { return Ok(()) };
-        if let Some(host) = host {
-            self.status.host_trouble(host.check(&view).await);
-        }
-        let shipped = shipper.round(&serving).await?;
+        let Some(PrimaryTasks { shipper, keeper, .. }) = &mut self.serves else { return Ok(()) };
+        let shipped = shipper.round(serving).await?;
         if shipped.gap {
             keeper.look_again();
         }
@@ -369,10 +395,13 @@ fn serving(view: &ClusterView, me: &MemberView, asked: Timestamp) -> Option<Serv
         view.primary == Some(me.id) && view.phase == Some(Phase::Serving) && me.role == Role::Primary && me.epoch == view.epoch;
     let held_at = me.held_ms.and_then(clock::instant);
     let asked = held_at.unwrap_or_else(|| asked.checked_sub(ASKED).unwrap_or(asked)).min(asked);
-    let name = |id| view.members.iter().find(|member| member.id == id).map(|member| member.name.clone());
-    let appointed: BTreeMap<Epoch, String> =
-        view.history.iter().filter_map(|entry| Some((entry.epoch, name(entry.member)?))).collect();
     let reign = Reign { generation: view.generation, epoch: view.epoch };
     serves.then_some(())?;
-    Some(Serving { reign, member: me.name.clone(), held: me.held.clone()?, asked, appointed })
+    Some(Serving { reign, member: me.name.clone(), held: me.held.clone()?, asked, appointed: primaries(view) })
+}
+
+/// The name of each epoch's primary.
+fn primaries(view: &ClusterView) -> BTreeMap<Epoch, String> {
+    let name = |id| view.members.iter().find(|member| member.id == id).map(|member| member.name.clone());
+    view.history.iter().filter_map(|entry| Some((entry.epoch, name(entry.member)?))).collect()
 }

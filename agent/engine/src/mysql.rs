@@ -342,6 +342,10 @@ impl Replication for Mysql {
         clients::close_remote(EngineKind::Mysql, &self.control, deadline).await
     }
 
+    async fn close_blockers(&self, deadline: Duration) -> Result<(), EngineError> {
+        clients::close_blockers(EngineKind::Mysql, &self.control, deadline).await
+    }
+
     async fn writers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError> {
         blockers::writers(EngineKind::Mysql, &self.status, deadline).await
     }

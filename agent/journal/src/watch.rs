@@ -4,7 +4,7 @@ mod conditions;
 
 use jiff::Timestamp;
 use regent_core::backup::{BackupStatus, BaseStatus, RestoreStatus};
-use regent_core::state::{AppointReason, HistoryEntry, Outcome, SyncMode};
+use regent_core::state::{AppointReason, HistoryEntry, Outcome, Phase, SyncMode};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Epoch, MemberId};
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,8 @@ use crate::{Entry, Event, Promotion, Restore};
 
 /// Missed backup times that one step records.
 const DUE_MAX: usize = 100;
+/// A cluster that is unavailable this long after `regentctl start` raises alerts again.
+const START_MS: u64 = 60_000;
 
 /// What the journal needs to know about backups. In a pod, only the archiver's container has the rest of their configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -64,6 +66,9 @@ pub struct Watch {
     /// A new cluster is degraded until its replicas are cloned, and that is no alert.
     was_synchronous: bool,
     alerts: Alerts,
+    /// When the cluster was last seen stopped, until it accepts writes again.
+    #[serde(skip)]
+    stopped_ms: Option<u64>,
     promotion: Option<(Epoch, u64)>,
     backup_due_ms: Option<u64>,
     backup_ms: u64,
@@ -83,7 +88,9 @@ impl Watch {
         self.started_ms.get_or_insert(status.now_ms);
         self.was_synchronous |= status.cluster.sync.mode == SyncMode::Sync && !status.cluster.sync.members.is_empty();
         let mut events = self.promotions(status);
+        let is_planned = self.is_planned_downtime(status);
         for (condition, finding) in conditions::find(status, self.was_synchronous) {
+            let finding = if is_planned { conditions::during_downtime(condition, finding) } else { finding };
             events.extend(self.alerts.step(status.now_ms, condition, finding).map(|alert| (status.now_ms, Event::Alert(alert))));
         }
         events.extend(std::iter::from_fn(|| self.backup_due(status)).take(DUE_MAX));
@@ -103,6 +110,15 @@ impl Watch {
     #[must_use]
     pub fn needs_leader_view(&self) -> bool {
         self.alerts.is_firing(Condition::ReplicaUnhealthy)
+    }
+
+    fn is_planned_downtime(&mut self, status: Status<'_>) -> bool {
+        if status.cluster.stopped {
+            self.stopped_ms = Some(status.now_ms);
+        } else if status.writable && status.cluster.phase == Some(Phase::Serving) {
+            self.stopped_ms = None;
+        }
+        status.member.leaving || self.stopped_ms.is_some_and(|at_ms| status.now_ms.abs_diff(at_ms) < START_MS)
     }
 
     fn promotions(&mut self, status: Status<'_>) -> Vec<(u64, Event)> {
@@ -131,6 +147,7 @@ impl Watch {
             let notify = Some(at_ms) > self.started_ms
                 && member == status.member.id
                 && outcome == Outcome::Served
+                && !entry.is_planned_start()
                 && reason != AppointReason::Bootstrap;
             let why = with_names(&why, &status.cluster.members);
             let (primary, former) = (name(member), former.map(name));

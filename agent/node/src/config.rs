@@ -108,9 +108,8 @@ pub struct Config {
     /// default `agent.proxiesSyncSeconds`, so that kube-proxy is idle again. Default: `0`.
     #[serde(default)]
     pub hand_over_delay_ms: u64,
-    /// The service manager's time between SIGTERM and SIGKILL (`TimeoutStopSec`). A primary has 60% of it to switch over. If no
-    /// replica takes over, it is killed, because a clean shutdown could acknowledge unreplicated commits. Other servers have 30%
-    /// to shut down cleanly. Pods use `terminationGracePeriodSeconds`. Default: `30000`.
+    /// The service manager's time between SIGTERM and SIGKILL (`TimeoutStopSec`). A primary has 60% of it to switch over. A
+    /// server then has 30% to shut down cleanly. Pods use `terminationGracePeriodSeconds`. Default: `30000`.
     #[serde(default = "default_grace")]
     pub(crate) grace_ms: u64,
     /// Percentage of one CPU that [consistency checks](../operate/consistency-checks.md) may use on this member's server, up

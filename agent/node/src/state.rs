@@ -5,6 +5,7 @@ pub mod data_mount;
 pub mod database_ca;
 pub mod disposals;
 pub mod exchange;
+pub mod final_position;
 pub mod journal_outbox;
 pub mod record;
 pub mod restore_request;

@@ -15,6 +15,7 @@ mod proxies;
 mod security;
 mod server;
 mod shared;
+mod shutdown;
 mod standby;
 mod tick;
 

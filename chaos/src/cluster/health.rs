@@ -97,6 +97,7 @@ mod tests {
             phase: Some(Phase::Serving),
             leader: Some(MemberId(2)),
             paused: false,
+            stopped: false,
             sync: SyncView { members: vec![MemberId(2), MemberId(3)], ..SyncView::default() },
             members: vec![member(1, Role::Primary), member(2, Role::Replica), member(3, Role::Replica)],
             status: String::new(),

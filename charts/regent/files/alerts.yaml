@@ -4,7 +4,9 @@ groups:
   - name: regent-cluster
     rules:
       - alert: RegentNoPrimary
-        expr: sum by (namespace, cluster) (regent_primary) < 1
+        expr: >-
+          sum by (namespace, cluster) (regent_primary) < 1
+          unless on (namespace, cluster) regent_stopped == 1
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -38,7 +40,9 @@ groups:
           description: This has lasted longer than scrape timing can explain. A server was promoted manually, or read_only was turned off.
           runbook: docs/operate/monitoring.md#alerts
       - alert: RegentDegraded
-        expr: max by (namespace, cluster) (regent_sync_mode{mode="degraded"}) == 1
+        expr: >-
+          max by (namespace, cluster) (regent_sync_mode{mode="degraded"}) == 1
+          unless on (namespace, cluster) regent_stopped == 1
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -55,7 +59,9 @@ groups:
           description: Commits wait (strict), or the cluster is about to degrade (sync).
           runbook: docs/operate/monitoring.md#alerts
       - alert: RegentNoCandidate
-        expr: sum by (namespace, cluster) (regent_candidate) < 2 and count by (namespace, cluster) (regent_candidate) > 1
+        expr: >-
+          sum by (namespace, cluster) (regent_candidate) < 2 and count by (namespace, cluster) (regent_candidate) > 1
+          unless on (namespace, cluster) regent_stopped == 1
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -91,7 +97,9 @@ groups:
           description: It was scraped within the last hour, and is not now. For a member that was removed on purpose, the alert clears after an hour.
           runbook: docs/operate/monitoring.md#alerts
       - alert: RegentDatabaseDown
-        expr: regent_db_up == 0 unless on (namespace, cluster, member) regent_role{role="witness"} == 1
+        expr: >-
+          regent_db_up == 0 unless on (namespace, cluster, member) regent_role{role="witness"} == 1
+          unless on (namespace, cluster) regent_stopped == 1
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -99,7 +107,9 @@ groups:
           description: The server's own output is in the log of the database container.
           runbook: docs/operate/monitoring.md#alerts
       - alert: RegentReplicaBroken
-        expr: max by (namespace, cluster, member) (regent_role{role=~"detached|frozen"}) == 1
+        expr: >-
+          max by (namespace, cluster, member) (regent_role{role=~"detached|frozen"}) == 1
+          unless on (namespace, cluster) regent_stopped == 1
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -323,6 +333,7 @@ groups:
         expr: >-
           count by (namespace, cluster) (last_over_time(regent_backup_restorable_timestamp_seconds[6h]))
           unless on (namespace, cluster) count by (namespace, cluster) (regent_backup_restorable_timestamp_seconds)
+          unless on (namespace, cluster) regent_stopped == 1
         for: 5m
         labels: { severity: critical }
         annotations:

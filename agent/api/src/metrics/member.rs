@@ -37,6 +37,7 @@ pub struct MemberMetrics {
     sync_required: IntGauge,
     sync_mode: IntGaugeVec,
     paused: IntGauge,
+    stopped: IntGauge,
     has_primary: IntGauge,
     serving: GaugeVec,
     not_serving: IntGaugeVec,
@@ -86,6 +87,7 @@ impl MemberMetrics {
             sync_required: int_gauge(registry, "regent_sync_required_acks", "Acknowledgements that a commit waits for.")?,
             sync_mode: int_gauges(registry, "regent_sync_mode", "Replication mode: 1 for the current mode.", &["mode"])?,
             paused: int_gauge(registry, "regent_paused", "Whether automatic failover is off.")?,
+            stopped: int_gauge(registry, "regent_stopped", "Whether the cluster was stopped on purpose.")?,
             has_primary: int_gauge(
                 registry,
                 "regent_has_primary",
@@ -144,6 +146,7 @@ impl MemberMetrics {
         optional(&self.estimated_failover, seconds(member.estimated_failover_ms));
         self.candidate.set(i64::from(member.role != Role::Witness && member.why_not.is_empty()));
         self.paused.set(i64::from(cluster.paused));
+        self.stopped.set(i64::from(cluster.stopped));
         let vacated = matches!(cluster.phase, Some(regent_core::state::Phase::Vacated { .. }));
         self.has_primary.set(i64::from(cluster.primary.is_some() && !vacated));
         optional(&self.rejoin_progress, member.reclone_progress);

@@ -213,7 +213,7 @@ impl Backend for Fake {
             Action::Remove { dry_run: true, member, .. } => {
                 return Ok(json!({ "message": format!("{member} would be removed") }));
             }
-            Action::Backup => {}
+            Action::Backup | Action::SetStopped { .. } => {}
             Action::Renew(wish) => {
                 return Ok(
                     json!({ "user": wish.account, "old_until": (wish.keep_s > 0).then_some(1_800_000_000 + wish.keep_s) }),

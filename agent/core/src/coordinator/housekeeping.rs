@@ -187,7 +187,7 @@ impl Coordinator {
             let counts = everybody || self.state.sync.members.contains(&id);
             let report = self.fresh_report(now, id)?;
             let streams = report.receiver.is_some_and(|receiver| receiver.connected);
-            let stays = !self.state.retiring.contains(&id);
+            let stays = !self.state.retiring.contains(&id) && !report.leaving;
             let fit = !info.witness && stays && !info.tags.nofailover && counts && report.role == Role::Replica && streams;
             (fit && report.epoch == primary.epoch && self.unreachable(id).is_none()).then_some(id)
         };

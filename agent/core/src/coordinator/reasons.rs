@@ -35,7 +35,7 @@ impl Coordinator {
     }
 
     fn begin_unless_begun(&mut self, now: Clocks, reason: AppointReason, why: &str) {
-        if self.replacement.is_none() && !self.state.paused {
+        if self.replacement.is_none() && !self.state.paused && !self.state.stopped {
             self.begin_replacement(now, reason, why);
         }
     }
@@ -53,7 +53,7 @@ impl Coordinator {
         if let Some(reason) = self.restore_wanted(now, &primary) {
             return Some(reason);
         }
-        if self.state.paused {
+        if self.state.paused && !self.state.is_starting() {
             self.status = "paused: no automatic failover".to_owned();
             return None;
         }

@@ -36,6 +36,7 @@ impl Coordinator {
     /// Whether the former primary is rather appointed again than `chosen`, for a bounded time:
     /// * anti-flapping: it was appointed a moment ago;
     /// * a switchover was to end at another member;
+    /// * a stopped cluster is starting;
     /// * a replica could not follow so new a server;
     /// * its rows are known to be wrong.
     pub(super) fn prefers_restart(&self, now: Clocks, chosen: Option<MemberId>, candidate: Option<&Candidate>) -> bool {
@@ -47,7 +48,8 @@ impl Coordinator {
         let elsewhere = replacement.reason == AppointReason::Switchover
             && chosen.is_some_and(|chosen| replacement.to.is_some_and(|to| to != chosen));
         let unsuited = candidate.is_some_and(|candidate| candidate.outruns || candidate.wrong);
-        (elsewhere || (died && (recent || unsuited))) && now.at_least_since(replacement.began) < patience
+        let starts = chosen.is_some() && self.starts_with(now, replacement.former);
+        (elsewhere || starts || (died && (recent || unsuited))) && now.at_least_since(replacement.began) < patience
     }
 
     /// The member that the state names needs no answers: the end of its own lease, and the floor. It must have restarted
@@ -56,7 +58,7 @@ impl Coordinator {
         let Some(replacement) = self.replacement.as_ref() else { return };
         let former = replacement.former;
         let rollback = replacement.reason == AppointReason::Switchover;
-        let patience = if rollback { ROLLBACK_PATIENCE } else { RESTART_PATIENCE };
+        let patience = if rollback || self.state.is_starting() { ROLLBACK_PATIENCE } else { RESTART_PATIENCE };
         let early = now.at_least_since(replacement.freezing_since) < patience && !hurries;
         if !lease_over || early || self.state.members.get(&former).is_none_or(|info| info.tags.nofailover) {
             return;
@@ -66,7 +68,7 @@ impl Coordinator {
         let ended = report.vacated >= replacement.epoch || report.epoch < replacement.epoch;
         // A promise for an older epoch says nothing about the next one; nobody else would ever lift it while this goes on.
         let bound = report.frozen.is_some_and(|(_, up_to)| up_to >= replacement.epoch);
-        let ready = report.server == ServerStatus::Running && ended && !bound;
+        let ready = report.server == ServerStatus::Running && ended && !bound && !report.leaving;
         let ready = ready && report.life.is_none_or(|life| life == self.state.life);
         let Some(position) = report.position.clone().filter(|_| ready && !report.wants_reclone) else { return };
         if report.lag_ms.is_some_and(|lag| lag > 0) {

@@ -29,7 +29,7 @@ impl Member {
             self.publish(now);
         }
         self.renew(now);
-        self.leave(now);
+        self.shut_down(now);
     }
 
     pub(super) fn start_op(&mut self, now: Clocks, op: Op) {
@@ -61,6 +61,9 @@ impl Member {
     }
 
     fn next_op(&mut self, now: Clocks) -> Option<Op> {
+        if self.is_stopped() && !matches!(self.goal, Goal::Demote { .. }) {
+            return None;
+        }
         match self.exchange_due(now) {
             SwapStep::Nothing => {}
             SwapStep::Waits => return None,
@@ -112,34 +115,6 @@ impl Member {
                 let (epoch, primary) = (*epoch, *primary);
                 self.next_op_of_replica(epoch, primary, &what, now)
             }
-        }
-    }
-
-    fn leave(&mut self, now: Clocks) {
-        let Some((since, patience)) = self.leaving else { return };
-        // Nobody can take over from the only one.
-        let alone = self.state.databases().all(|(id, _)| id == self.config.id);
-        let waited = alone || now.at_least_since(since) > patience;
-        match &self.server {
-            Server::Down { .. } | Server::Unknown
-                if self.vacating.is_none() && self.op.is_none() && self.is_durable(self.memory_seq) =>
-            {
-                self.out.push_back(Output::Done);
-            }
-            // Other primaries are killed, because a clean shutdown would release commits that wait for a replica.
-            &Server::Up(What::Serving(epoch)) if alone && self.commits_wait_for_nobody() && self.op.is_none() => {
-                self.server = Server::Up(What::Demoting(epoch));
-                self.announce(epoch, false);
-                self.start_op(now, Op::Stop);
-            }
-            Server::Up(What::Serving(_) | What::Promoting(_) | What::Demoting(_)) if waited && self.op.is_none() => {
-                self.start_op(now, Op::SoftFence);
-            }
-            Server::Up(What::Following { .. } | What::Detached | What::Found | What::Frozen(..)) if self.op.is_none() => {
-                self.start_op(now, Op::Stop);
-            }
-            _ if self.config.witness => self.out.push_back(Output::Done),
-            _ => {}
         }
     }
 }

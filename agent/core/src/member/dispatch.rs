@@ -59,7 +59,7 @@ impl Member {
             }
             Input::Unusable { reason, may_wait } => self.wants_copy(&reason, may_wait),
             Input::Differs { table } => self.note_difference(table),
-            Input::Leave { patience } => self.leaving = self.leaving.or(Some((now, patience))),
+            Input::Leave { patience } => self.leave_within(now, patience),
         }
     }
 }

@@ -105,6 +105,9 @@ impl Member {
         if self.record.exchange.is_some() {
             return Some(EXCHANGES.to_owned());
         }
+        if self.expects_leave() {
+            return Some("is shutting down".to_owned());
+        }
         // It may be the only one left that holds what was acknowledged.
         if self.in_sync_set(epoch) {
             self.forget_what_may_wait();

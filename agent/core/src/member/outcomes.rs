@@ -73,6 +73,7 @@ impl Member {
             }
             (Op::Promote { .. }, OpOutcome::Done) => self.promoted(now),
             (Op::Promote { .. }, OpOutcome::Failed { reason, .. }) => self.doom(&format!("promotion failed: {reason}")),
+            (Op::Demote, outcome) if self.is_ending_writes() => self.writes_ended(now, outcome),
             (Op::Demote, outcome) => self.demoted(outcome),
             (Op::SoftFence, _) if self.leaving.is_some() => self.doom("its agent is shutting down"),
             (Op::SoftFence | Op::Promote { .. }, _) => self.doom("the lease expired"),

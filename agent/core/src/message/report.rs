@@ -96,6 +96,9 @@ pub struct Report {
     pub last_writable: Option<LastWritable>,
     /// Set when the agent wants to stop: a primary asks for a switchover.
     pub leaving: bool,
+    /// Whether its agent knows [`crate::state::Command::SetStopped`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub supports_stop: bool,
     /// See [`crate::member::Member::is_draining`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,

@@ -38,6 +38,7 @@ impl ClusterState {
         if self.created.is_none() {
             return Err(Rejection::NotCreated);
         }
+        self.check_not_stopped(&command)?;
         match command {
             Command::Create { .. } | Command::CreateStandby { .. } => Err(Rejection::AlreadyCreated),
             Command::Appoint(appointment) => self.appoint(appointment),
@@ -56,6 +57,8 @@ impl ClusterState {
             Command::SetSync(change) => self.set_sync(change),
             Command::SetSettings { settings } => self.set_settings(settings),
             Command::Pause { paused } => Ok(replace(&mut self.paused, paused)),
+            Command::SetStopped { stopped: true } if self.has_pending_request() => Err(Rejection::SwitchoverPending),
+            Command::SetStopped { stopped } => Ok(replace(&mut self.stopped, stopped)),
             Command::RequestSwitchover { epoch, to, allow_data_loss, reason } => {
                 self.request_switchover(epoch, to, allow_data_loss, reason)
             }
@@ -301,8 +304,7 @@ impl ClusterState {
     fn request_switchover(&mut self, epoch: Epoch, to: Option<MemberId>, allow_data_loss: bool, reason: String) -> Verdict {
         self.check_epoch(epoch)?;
         // By force it is asked for where nothing else goes on.
-        let pends = self.restoring.is_some() || self.switchover.as_ref().is_some_and(|pending| pending.epoch == epoch);
-        if !allow_data_loss && pends {
+        if !allow_data_loss && self.has_pending_request() {
             return Err(Rejection::SwitchoverPending);
         }
         if let Some(to) = to

@@ -73,6 +73,11 @@ pub enum Command {
         /// Off.
         paused: bool,
     },
+    /// Stops or starts all servers. Agents that do not know it cannot take part.
+    SetStopped {
+        /// Whether to stop them.
+        stopped: bool,
+    },
     /// Asks for a switchover.
     RequestSwitchover {
         /// In which epoch.
@@ -311,6 +316,9 @@ pub enum Rejection {
     /// Another one is under way.
     #[error("a switchover is under way")]
     SwitchoverPending,
+    /// The command needs running servers.
+    #[error("the cluster is stopped: run `regentctl start` first")]
+    Stopped,
     /// A member must leave the sync set, or stop being primary, before it is removed.
     #[error("{0} is primary or in the sync set")]
     InUse(MemberId),
@@ -347,6 +355,7 @@ impl fmt::Display for Command {
             }
             Self::SetSettings { .. } => f.write_str("settings"),
             Self::Pause { paused } => write!(f, "paused = {paused}"),
+            Self::SetStopped { stopped } => write!(f, "stopped = {stopped}"),
             Self::RequestSwitchover { epoch, to, .. } => write!(f, "switchover of {epoch} to {to:?}"),
             Self::RequestHandOver { epoch, heir } => write!(f, "hand {epoch} over to the cluster {heir}"),
             Self::HandOver { epoch, to, .. } => write!(f, "the cluster {} may write after {epoch}, from {}", to.heir, to.held),

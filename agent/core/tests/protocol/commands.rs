@@ -9,7 +9,7 @@ use super::support::{A, B, C, all_seen, appointment, info, position, serving, va
 
 variants!(COMMANDS, name, Command: Create CreateStandby Appoint Serving CorrectLoss Vacate SetSync SetSettings Pause
     RequestSwitchover RequestHandOver HandOver Settle EndSwitchover AddMember GoOnAlone Restore Upgrade EndRestore RetireMember
-    RemoveMember);
+    RemoveMember SetStopped);
 
 /// The state before, and the command for it; then what must be true.
 type Row = (fn() -> (ClusterState, Command), fn(&ClusterState) -> bool);
@@ -91,6 +91,7 @@ const ROWS: &[Row] = &[
         |state| state.primary.as_ref().is_some_and(|primary| primary.longest_lease_ms == 3000),
     ),
     (|| (serving(), Command::Pause { paused: true }), |state| state.paused),
+    (|| (serving(), Command::SetStopped { stopped: true }), |state| state.stopped),
     (|| (serving(), request()), |state| state.switchover.as_ref().is_some_and(|request| request.to == Some(B))),
     (
         || (serving(), Command::RequestHandOver { epoch: Epoch(1), heir: "b".to_owned() }),

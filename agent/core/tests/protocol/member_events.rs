@@ -397,7 +397,7 @@ const ROWS: &[Row] = &[
             b.step(Input::State(Arc::new(state)));
             (b, Input::Leave { patience: Duration::from_secs(60) })
         },
-        then: |output| matches!(output, Output::Op { op: Op::SoftFence, .. }),
+        then: |output| matches!(output, Output::Op { op: Op::Demote, .. }),
     },
     Row {
         what: "an agent whose server has ended may end",

@@ -11,7 +11,7 @@ const LOOK: Duration = Duration::from_millis(200);
 /// Until it is started again.
 const PAUSE: Duration = Duration::from_secs(5);
 /// For its end, until it is killed.
-const ENDS: Duration = Duration::from_secs(3);
+const ENDS: Duration = super::shutdown::UPLOAD.saturating_add(Duration::from_secs(3));
 
 /// Lives as long as this does.
 pub struct ArchiverProcess {

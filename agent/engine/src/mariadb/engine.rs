@@ -206,6 +206,10 @@ impl Replication for Mariadb {
         clients::close_remote(EngineKind::Mariadb, &self.control, deadline).await
     }
 
+    async fn close_blockers(&self, deadline: Duration) -> Result<(), EngineError> {
+        clients::close_blockers(EngineKind::Mariadb, &self.control, deadline).await
+    }
+
     async fn writers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError> {
         blockers::writers(EngineKind::Mariadb, &self.watch, deadline).await
     }

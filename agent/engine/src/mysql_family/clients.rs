@@ -61,6 +61,22 @@ pub(crate) async fn close_remote(
     kill(kind, &mut session, &call, ids).await
 }
 
+/// See [`crate::traits::Replication::close_blockers`]. An idle session may hold table locks.
+pub(crate) async fn close_blockers(
+    kind: EngineKind,
+    control: &PersistentConnection,
+    deadline: Duration,
+) -> Result<(), EngineError> {
+    let call = Call::new("close client sessions", deadline);
+    let mut session = control.lock(&call).await?;
+    let list = format!(
+        "SELECT id FROM {} WHERE {IS_CLIENT} AND LOWER(IFNULL(state, '')) NOT REGEXP 'commit|semi-sync'",
+        process_list(kind)
+    );
+    let ids = session.rows(&call, &list).await?.iter().filter_map(|row| row.number("id")).collect();
+    kill(kind, &mut session, &call, ids).await
+}
+
 /// Closes these sessions. It does not wait for their rollback.
 pub(crate) async fn kill(kind: EngineKind, session: &mut Session, call: &Call, ids: Vec<u64>) -> Result<(), EngineError> {
     // A hard KILL on MariaDB would commit a transaction that waits for a replica.

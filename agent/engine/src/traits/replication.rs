@@ -69,6 +69,15 @@ pub trait Replication: Send + Sync {
     /// As [`crate::traits::Health::status`]. Retry.
     async fn close_clients(&self, deadline: Duration) -> Result<(), EngineError>;
 
+    /// Closes the client sessions that could make [`Replication::demote`] refuse, and spares those that are committing. PostgreSQL
+    /// never refuses.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`].
+    async fn close_blockers(&self, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     /// The writers that [`Replication::demote`] would wait for now.
     ///
     /// # Errors

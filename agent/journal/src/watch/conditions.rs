@@ -31,6 +31,16 @@ pub(super) fn find(status: Status<'_>, was_synchronous: bool) -> [(Condition, Fi
     ]
 }
 
+/// Planned downtime starts no alert about availability.
+pub(super) fn during_downtime(condition: Condition, finding: Finding) -> Finding {
+    match condition {
+        Condition::NoQuorum | Condition::NotWritable | Condition::ReplicationDegraded | Condition::ReplicaUnhealthy => {
+            Finding::Unknown
+        }
+        _ => finding,
+    }
+}
+
 fn finding(problem: Option<String>) -> Finding {
     problem.map_or(Finding::Absent, Finding::Present)
 }

@@ -18,7 +18,8 @@ pub(crate) fn can_read(shared: &Arc<Shared>, before: &Settings, now: &Settings) 
     }
 }
 
-fn forget(shared: &Arc<Shared>) {
+/// Compacts the Raft log, which removes the entries that older agents cannot read.
+pub(crate) fn forget(shared: &Arc<Shared>) {
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
         match shared.consensus().forget_past(SNAPSHOT).await {

@@ -25,6 +25,8 @@ use crate::server::ops::Operator;
 const PROPOSE: Duration = Duration::from_secs(2);
 /// The supervisor answers small requests within this.
 const ASK: Duration = Duration::from_secs(1);
+/// A server's time to shut down after `regentctl stop`, where no service manager is counting.
+const CLUSTER_STOP: Duration = Duration::from_secs(300);
 /// Attempts to tell the leader of the end of a server.
 const NOTICE_ATTEMPTS: u32 = 10;
 
@@ -65,7 +67,9 @@ impl Runtime {
     fn operator(&self) -> Option<Operator> {
         let engine = Arc::clone(self.engine.as_ref()?);
         let (shared, state) = (Arc::clone(&self.shared), self.plain_state.subscribe());
-        Some(Operator { shared, engine, state, stop_patience: self.config.stop_patience() })
+        let least = if self.member.state().stopped && !self.member.expects_leave() { CLUSTER_STOP } else { Duration::ZERO };
+        let ends = self.member.live_epoch().filter(|_| self.member.is_ending_writes());
+        Some(Operator { shared, engine, state, stop_patience: self.config.stop_patience().max(least), ends })
     }
 
     fn run_op(&mut self, id: u64, op: member::Op) {

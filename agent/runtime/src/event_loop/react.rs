@@ -65,11 +65,11 @@ impl Runtime {
     }
 
     fn leave(&mut self) {
-        let patience = self.config.hand_over_patience();
-        if self.member.is_serving() {
-            tokio::spawn(Preflight { shared: Arc::clone(&self.shared), engine: self.engine.clone() }.leave(patience));
-        } else {
-            self.member_step(member::Input::Leave { patience });
+        // The agent and its supervisor may both get the signal.
+        if !self.member.expects_leave() {
+            self.member.expect_leave();
+            let preflight = Preflight { shared: Arc::clone(&self.shared), engine: self.engine.clone() };
+            tokio::spawn(crate::shutdown::leave(preflight, self.config.hand_over_patience()));
         }
     }
 

@@ -31,6 +31,9 @@ impl Runtime {
             tracing::warn!(%error, "This agent's Raft election timeout is too long for the cluster's settings");
         }
         older_agents::can_read(&self.shared, &before.settings, &state.settings);
+        if before.stopped && !state.stopped {
+            older_agents::forget(&self.shared);
+        }
         self.routing.state(&state, &self.shared.outside.as_ref().map(ExternalPrimary::address).unwrap_or_default());
         self.metrics.history(&state);
         match &mut self.outside {

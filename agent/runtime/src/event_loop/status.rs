@@ -83,6 +83,7 @@ impl Runtime {
         view.says_writable = self.member.says_writable();
         view.held = report.position;
         view.held_ms = self.held_ms.filter(|_| view.held.is_some());
+        view.leaving = self.member.expects_leave();
         view.server_tls = self.shared.wire.view();
         view.client_rules = self.shared.clients.own();
         view.line = self.shared.outside.as_ref().and_then(regent_node::external::ExternalPrimary::line).map(Box::new);
@@ -204,6 +205,7 @@ impl Runtime {
             phase: state.primary.as_ref().map(|primary| primary.phase.clone()),
             leader,
             paused: state.paused,
+            stopped: state.stopped,
             sync: SyncView {
                 version: state.sync.version,
                 mode: state.sync.mode,
@@ -352,6 +354,8 @@ fn view_of(id: MemberId, report: &Report, state: &ClusterState, base: Option<&Po
         says_writable: false,
         write_obstacle: report.write_obstacle,
         draining: report.draining,
+        leaving: report.leaving,
+        supports_stop: report.supports_stop,
         in_sync_set: state.sync.members.contains(&id),
         leader: false,
         age_ms: None,

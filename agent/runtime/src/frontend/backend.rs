@@ -4,6 +4,7 @@ mod members;
 mod primary;
 mod recheck;
 mod settings;
+mod stop;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -245,6 +246,7 @@ impl Backend for AgentBackend {
 
     async fn act(&self, action: Action) -> Result<Value, ActError> {
         tracing::info!(?action, "API action requested");
+        self.check_not_stopped(&action)?;
         match action {
             Action::Switchover { take_over: true, dry_run, .. } if self.shared.moving_in.is_wanted() => {
                 logical::take_over(&self.shared, false, dry_run).await
@@ -259,6 +261,7 @@ impl Backend for AgentBackend {
             Action::HandOver { to, dry_run } => self.hand_over(to, dry_run).await,
             Action::TakeBack { epoch } => self.take_back(epoch).await,
             Action::Pause(paused) => self.propose(Command::Pause { paused }).await,
+            Action::SetStopped { stopped, dry_run } => self.set_stopped(stopped, dry_run).await,
             Action::SetSettings(settings) => self.propose(Command::SetSettings { settings }).await,
             Action::Reinit { member, force } => self.reinit(member, force).await,
             Action::Verify { member } => self.verify(member).await,

@@ -107,6 +107,9 @@ impl Metrics {
         if entry.outcome == Outcome::Served {
             failover.outage(millis(entry.until_writable_ms()));
         }
+        if entry.is_planned_start() {
+            return;
+        }
         if let Some(asked) = asked.filter(|_| entry.reason == AppointReason::Restart) {
             // Rolled back: the old primary was appointed again.
             failover.ended(wanted(asked), false);

@@ -5,6 +5,7 @@ mod errant;
 mod follow;
 mod freeze;
 mod reclone;
+mod shutdown;
 mod site;
 mod start;
 mod stop;
@@ -50,6 +51,8 @@ pub(crate) struct Operator {
     pub(crate) state: watch::Receiver<Arc<ClusterState>>,
     /// For an orderly stop of the server; then SIGKILL.
     pub(crate) stop_patience: Duration,
+    /// The epoch that [`Op::Demote`] ends, if it belongs to a shutdown.
+    pub(crate) ends: Option<regent_core::Epoch>,
 }
 
 // === impl Operator ===
@@ -90,6 +93,7 @@ impl Operator {
             }
             Op::Promote { required_acks, timeline } => self.promote(required_acks, timeline).await,
             Op::PrepareStop => self.prepare_stop().await,
+            Op::Demote if let Some(epoch) = self.ends => self.end_writes(epoch).await,
             Op::Demote => self.demote().await,
             Op::SoftFence => self.soft_fence().await,
             Op::Stop => self.settle_and_stop().await,

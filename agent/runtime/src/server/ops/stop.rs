@@ -6,9 +6,9 @@ use std::time::Duration;
 use regent_core::EngineKind;
 use regent_core::member::OpOutcome;
 use regent_core::settings::Acknowledge;
-use regent_engine::{Demoted, EngineError};
+use regent_engine::{Demoted, EngineError, Fault};
 use regent_proxyapi::DRAIN_BUDGET;
-use regent_supervisor::protocol::{Ask, Done};
+use regent_supervisor::protocol::{Ask, Done, Exited};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{DEMOTE, Operator, SHORT};
@@ -19,7 +19,7 @@ const DISCONNECT_EACH: Duration = Duration::from_millis(200);
 /// The coordinator turns a switchover into a failover after 5 s. A refusal must reach it before that.
 const REFUSE_WITHIN: Duration = Duration::from_millis(4500);
 /// MySQL waits at least a second for locks. A demotion that misses its deadline ends with a killed server.
-const DEMOTE_MIN: Duration = Duration::from_secs(2);
+pub(super) const DEMOTE_MIN: Duration = Duration::from_secs(2);
 
 // === impl Operator ===
 
@@ -68,18 +68,25 @@ impl Operator {
         }
         let unsynced = self.state.borrow().settings.acknowledge == Acknowledge::Memory;
         let settled = if unsynced { self.freeze(None).await.ok() } else { None };
-        self.stop().await?;
+        if let Done::Stopped(Some(Exited { signal: Some(signal), .. })) = self.ask_to_stop().await? {
+            let detail = format!("the server ended by signal {signal}, and will run crash recovery");
+            return Err(EngineError::new("shut down", Fault::Server, detail));
+        }
         Ok(settled.unwrap_or(OpOutcome::Done))
     }
 
     pub(super) async fn stop(&self) -> Result<(), EngineError> {
+        self.ask_to_stop().await.map(drop)
+    }
+
+    async fn ask_to_stop(&self) -> Result<Done, EngineError> {
         let how = self.engine.stop_mode();
         let kill_after_ms = millis(self.stop_patience);
         let mut stopped = pin!(self.shared.host().ask(Ask::Stop { how, kill_after_ms }, self.stop_patience + SHORT));
         loop {
             // Again and again: a probe may have come back in before the server's doors were shut.
             match timeout(DISCONNECT_EACH, &mut stopped).await {
-                Ok(result) => return result.map(|_| ()),
+                Ok(result) => return result,
                 Err(_) => {
                     self.engine.disconnect();
                     self.shared.verify.disconnect();

@@ -1,0 +1,41 @@
+//! The state of a cluster between `regentctl stop` and its next primary.
+
+use super::{AppointReason, ClusterState, Command, HistoryEntry, Phase, Rejection};
+use crate::Reason;
+
+// === impl ClusterState ===
+
+impl ClusterState {
+    /// Whether the cluster was started after a stop, and has not selected a primary yet.
+    pub(crate) fn is_starting(&self) -> bool {
+        !self.stopped
+            && matches!(self.phase_of(self.epoch), Some(Phase::Vacated { reason, .. }) if Reason::ClusterStopped.is_in(reason))
+    }
+
+    /// Whether a switchover, a restore or a major upgrade is in progress.
+    pub(crate) fn has_pending_request(&self) -> bool {
+        self.restoring.is_some() || self.switchover.as_ref().is_some_and(|pending| pending.epoch == self.epoch)
+    }
+
+    /// A stopped cluster accepts no request that would lie in wait for its start.
+    pub(super) fn check_not_stopped(&self, command: &Command) -> Result<(), Rejection> {
+        let needs_servers = matches!(
+            command,
+            Command::RequestSwitchover { .. }
+                | Command::RequestHandOver { .. }
+                | Command::Restore { .. }
+                | Command::Upgrade { .. }
+        );
+        if self.stopped && needs_servers { Err(Rejection::Stopped) } else { Ok(()) }
+    }
+}
+
+// === impl HistoryEntry ===
+
+impl HistoryEntry {
+    /// Whether `regentctl start` promoted the same primary again. That is not a failover.
+    #[must_use]
+    pub fn is_planned_start(&self) -> bool {
+        self.reason == AppointReason::Restart && Reason::ClusterStopped.is_in(&self.why)
+    }
+}

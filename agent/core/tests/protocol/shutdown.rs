@@ -1,0 +1,115 @@
+//! Planned shutdowns: `regentctl stop`, and all hosts powering off.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use regent_core::coordinator::{self, Coordinator};
+use regent_core::member::{Input, Op, OpOutcome, Output, Record};
+use regent_core::message::{Order, Role};
+use regent_core::shutdown::{can_switch_over, stop_refusal, waits_for_primary};
+use regent_core::state::{Applied, Command, Rejection};
+use regent_core::view::MemberView;
+use regent_core::{ClusterState, EngineKind, Epoch, MemberId};
+
+use super::support::{A, B, C, Machine, NONCE, appointment, at, ballot, freeze, op, position, promoted, refused, serving};
+
+fn stopped(mut state: ClusterState) -> ClusterState {
+    assert_eq!(state.apply(Command::SetStopped { stopped: true }), Applied::Changed);
+    state
+}
+
+/// B is the primary of a stopped cluster, and runs this demotion.
+fn stopping_primary() -> (Machine, u64) {
+    let (mut b, mut state) = (promoted(), serving());
+    state.apply(Command::Appoint(appointment(&state, B, 5, &[C])));
+    let outputs = b.step(Input::State(Arc::new(stopped(state))));
+    let Some((id, Op::Demote)) = op(&outputs) else { panic!("{outputs:?}") };
+    assert!(!disarms(&outputs), "it may still be writable");
+    (b, id)
+}
+
+fn disarms(outputs: &[Output]) -> bool {
+    outputs.iter().any(|output| matches!(output, Output::Disarm { .. }))
+}
+
+fn steps_down(outputs: &[Output]) -> bool {
+    outputs
+        .iter()
+        .any(|output| matches!(output, Output::Propose { proposal, .. } if matches!(**proposal, Command::Vacate { .. })))
+}
+
+fn peer(id: MemberId, leaving: bool) -> MemberView {
+    MemberView { id, role: if id == A { Role::Primary } else { Role::Replica }, leaving, ..MemberView::default() }
+}
+
+#[test]
+fn a_primary_shuts_down_once_its_writes_have_ended() {
+    let (mut b, id) = stopping_primary();
+    let outputs = b.step(Input::OpDone { id, outcome: OpOutcome::Final { position: Some(position(9)), stopped: false } });
+    assert!(disarms(&outputs) && matches!(op(&outputs), Some((_, Op::Stop))));
+    assert!(!steps_down(&outputs), "not before it is durable");
+    assert!(steps_down(&b.sync(&outputs)));
+}
+
+#[test]
+fn a_primary_whose_commits_may_wait_is_killed_instead() {
+    let (mut b, id) = stopping_primary();
+    let outcome = OpOutcome::Failed { reason: "commits wait".to_owned(), refused: true, diverged: false, unknown: false };
+    let outputs = b.step(Input::OpDone { id, outcome });
+    assert!(outputs.iter().any(|output| matches!(output, Output::Kill { .. })));
+    assert!(op(&outputs).is_none() && !disarms(&outputs));
+}
+
+#[test]
+fn a_server_stays_down_until_the_cluster_is_started() {
+    let mut b = Machine::alone(EngineKind::Mysql, Record::default(), &stopped(serving()));
+    assert_eq!(op(&b.step(Input::SupervisorUp { nonce: NONCE, running: false, armed: None, empty: false })), None);
+    assert!(matches!(op(&b.step(Input::State(Arc::new(serving())))), Some((_, Op::Start))));
+}
+
+#[test]
+fn the_stop_of_an_earlier_epoch_does_not_end_a_primary() {
+    assert_eq!(op(&promoted().step(Input::State(Arc::new(stopped(serving()))))), None);
+}
+
+#[test]
+fn a_stopped_cluster_has_no_failover() {
+    for (state, fails_over) in [(serving(), true), (stopped(serving()), false)] {
+        let mut leader = Coordinator::new(B, 2, Arc::new(state), at(0));
+        let mut outputs = (1..600).flat_map(|tick| leader.step(at(tick * 100), coordinator::Input::Tick { wall_ms: 0 }));
+        assert_eq!(outputs.any(|output| freeze(&output).is_some()), fails_over);
+    }
+}
+
+#[test]
+fn a_stop_and_a_switchover_exclude_each_other() {
+    let request = Command::RequestSwitchover { epoch: Epoch(1), to: None, allow_data_loss: false, reason: String::new() };
+    assert_eq!(stopped(serving()).apply(request.clone()), Applied::Rejected(Rejection::Stopped));
+    let mut state = serving();
+    state.apply(request);
+    assert_eq!(state.apply(Command::SetStopped { stopped: true }), Applied::Rejected(Rejection::SwitchoverPending));
+}
+
+#[test]
+fn an_older_agent_prevents_a_stop_and_an_absent_one_does_not() {
+    assert_eq!(stop_refusal(&serving(), &[peer(C, false)]), None);
+    assert!(stop_refusal(&serving(), &[MemberView { age_ms: Some(0), ..peer(C, false) }]).is_some());
+}
+
+#[test]
+fn a_replica_that_is_shutting_down_is_not_promoted() {
+    let mut b = Machine::start(Record::default(), &serving());
+    b.member.expect_leave();
+    assert!(refused(&b.order(Order::Freeze { ballot: ballot(2, 1), epoch: Epoch(1), reach: None, forced: false })));
+}
+
+#[test]
+fn the_primary_goes_first_when_all_hosts_power_off() {
+    let state = serving();
+    assert!(can_switch_over(&state, A, &[peer(B, false)]));
+    assert!(!can_switch_over(&state, A, &[peer(B, true)]) && !can_switch_over(&state, A, &[]));
+    let waits = |peers: &[MemberView], seconds| waits_for_primary(&state, Role::Replica, peers, Duration::from_secs(seconds));
+    assert!(!waits(&[peer(A, false), peer(C, false)], 0), "an ordinary restart");
+    assert!(waits(&[peer(A, false), peer(C, true)], 1) && !waits(&[peer(A, false)], 6));
+    assert!(waits(&[peer(A, true)], 6) && !waits(&[peer(C, true)], 0));
+}

@@ -1,0 +1,208 @@
+//! `regentctl stop` and `regentctl start`. The agents do the work, so an interrupted command can simply be repeated.
+
+use std::time::Duration;
+
+use regent_client::{Method, StatusCode};
+use regent_core::backup::BackupStatus;
+use regent_core::message::{Role, ServerStatus};
+use regent_core::state::Phase;
+use regent_core::view::{ClusterView, MemberView};
+use regent_core::{Position, Reason};
+use serde::Serialize;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use crate::args::{Output, duration};
+use crate::change::confirm;
+use crate::client::Client;
+use crate::failure::Failure;
+
+const POLL: Duration = Duration::from_millis(200);
+/// How long the archiver gets after a stop, and the replicas after a start.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Run the checks and show the plan without changing anything.
+    #[arg(long)]
+    dry_run: bool,
+    /// Wait up to this long for the result. The agents continue afterwards.
+    #[arg(long, default_value = "10m", value_parser = duration)]
+    wait: Duration,
+}
+
+/// The output of both commands.
+#[derive(Default, Serialize)]
+struct Summary {
+    message: String,
+    dry_run: bool,
+    stopped: bool,
+    primary: Option<String>,
+    final_position: Option<String>,
+    /// Whether the last commit is in the backup repository. `None` without backups or a final position.
+    archived: Option<bool>,
+    unreachable: Vec<String>,
+    warnings: Vec<String>,
+}
+
+pub(crate) async fn stop(client: &Client, options: &Options, yes: bool, output: Output) -> Result<(), Failure> {
+    client.change(Method::POST, "/stop", &json!({ "dry_run": true })).await?;
+    let view = client.cluster().await?;
+    if options.dry_run {
+        let plan = format!("would close all client sessions and shut down {}", names(reachable(&view)));
+        return Summary { dry_run: true, ..Summary::of(&view, if view.stopped { "already stopped" } else { &plan }) }
+            .print(output);
+    }
+    confirm(yes || view.stopped, &format!("Close all client sessions and stop every database server of {}?", view.name))?;
+    client.change(Method::POST, "/stop", &json!({})).await?;
+    let until = Instant::now() + options.wait;
+    let view = follow(client, until, output, pending_stop).await?;
+    let mut summary = Summary::of(&view, "stopped. `regentctl start` starts it again");
+    let mut archive = Ok(());
+    if let (Some(primary), Some(Phase::Vacated { position: Some(position), .. })) = (primary(&view), &view.phase) {
+        summary.final_position = Some(position.to_string());
+        if let Some(result) = archived(client, primary, position, until).await {
+            (summary.archived, archive) = (Some(result.is_ok()), result);
+        }
+    } else {
+        summary
+            .warnings
+            .push("the primary has not confirmed a clean shutdown, so its last commits may not be archived".to_owned());
+    }
+    summary.print(output)?;
+    archive.map_err(|why| {
+        Failure::Refused(Reason::BackupFailed.tag(format!(
+            "the cluster is stopped, but its last commit is not archived: {why}. Repeat `regentctl stop` to check again"
+        )))
+    })
+}
+
+pub(crate) async fn start(client: &Client, options: &Options, output: Output) -> Result<(), Failure> {
+    client.change(Method::POST, "/start", &json!({ "dry_run": options.dry_run })).await?;
+    if options.dry_run {
+        let view = client.cluster().await?;
+        let plan = format!("would start {}", names(reachable(&view)));
+        return Summary { dry_run: true, ..Summary::of(&view, if view.stopped { &plan } else { "not stopped" }) }.print(output);
+    }
+    let until = Instant::now() + options.wait;
+    let view = follow(client, until, output, pending_primary).await?;
+    // A broken replica is a warning, and no failure of the start.
+    let view = match follow(client, until.min(Instant::now() + PATIENCE), output, pending_replicas).await {
+        Ok(view) => view,
+        Err(_) => client.cluster().await.unwrap_or(view),
+    };
+    Summary::of(&view, &format!("started, the primary is {}", names(primary(&view).into_iter()))).print(output)
+}
+
+/// Polls until nothing is `pending`, and prints each new step.
+async fn follow(
+    client: &Client,
+    until: Instant,
+    output: Output,
+    pending: fn(&ClusterView) -> Option<String>,
+) -> Result<ClusterView, Failure> {
+    let mut shown = String::new();
+    loop {
+        let step = match client.cluster().await {
+            Ok(view) if view.leader.is_none() => view.status,
+            Ok(view) => match pending(&view) {
+                Some(step) => step,
+                None => return Ok(view),
+            },
+            Err(failure) => failure.to_string(),
+        };
+        if Instant::now() >= until {
+            return Err(Failure::Unknown(format!("not finished in time ({step}). The agents continue: see `regentctl list`")));
+        }
+        if output == Output::Table && step != shown {
+            eprintln!("{step}");
+        }
+        shown = step;
+        sleep(POLL).await;
+    }
+}
+
+fn pending_stop(view: &ClusterView) -> Option<String> {
+    if !view.stopped {
+        return Some("waiting for the agents to begin".to_owned());
+    }
+    let has_stepped_down = matches!(view.phase, Some(Phase::Vacated { .. }));
+    if let Some(primary) =
+        reachable(view).find(|member| Some(member.id) == view.primary && member.epoch == view.epoch && !has_stepped_down)
+    {
+        return Some(format!("{}: closing client sessions, and waiting for the replicas to catch up", primary.name));
+    }
+    let running = names(reachable(view).filter(|member| member.server != ServerStatus::Stopped));
+    (!running.is_empty()).then(|| format!("shutting down {running}"))
+}
+
+fn pending_primary(view: &ClusterView) -> Option<String> {
+    let serves = !view.stopped && view.phase == Some(Phase::Serving) && primary(view).is_some_and(|primary| primary.writable);
+    (!serves).then(|| view.status.clone())
+}
+
+fn pending_replicas(view: &ClusterView) -> Option<String> {
+    let detached = names(reachable(view).filter(|member| !matches!(member.role, Role::Primary | Role::Replica)));
+    (!detached.is_empty()).then(|| format!("waiting for {detached} to replicate"))
+}
+
+/// Waits until the backup repository has `position`. `None` if the cluster takes no backups.
+async fn archived(client: &Client, primary: &MemberView, position: &Position, until: Instant) -> Option<Result<(), String>> {
+    let until = until.min(Instant::now() + PATIENCE);
+    loop {
+        let status: BackupStatus = match client.forward(&primary.api_address, &Method::GET, "/backups", None).await {
+            Ok((StatusCode::NOT_FOUND, _)) => return None,
+            Ok((_, body)) => serde_json::from_value(body).unwrap_or_default(),
+            Err(failure) => BackupStatus { trouble: failure.to_string(), ..BackupStatus::default() },
+        };
+        if status.stored.is_some_and(|stored| stored.contains(position)) {
+            return Some(Ok(()));
+        }
+        if Instant::now() >= until {
+            let silent = format!("`regent archive` on {} is still uploading, or is not running", primary.name);
+            return Some(Err(if status.trouble.is_empty() { silent } else { status.trouble }));
+        }
+        sleep(POLL).await;
+    }
+}
+
+fn primary(view: &ClusterView) -> Option<&MemberView> {
+    view.members.iter().find(|member| Some(member.id) == view.primary)
+}
+
+/// Whether its agent or its supervisor is down. A member that a new leader has yet to hear from has no `why_not`.
+fn is_unreachable(member: &MemberView) -> bool {
+    Reason::MemberUnreachable.is_in(&member.why_not) || (member.server == ServerStatus::Unknown && !member.why_not.is_empty())
+}
+
+/// The members whose servers can be stopped and started now.
+fn reachable(view: &ClusterView) -> impl Iterator<Item = &MemberView> {
+    view.members.iter().filter(|member| member.server != ServerStatus::Witness && !is_unreachable(member))
+}
+
+fn names<'a>(members: impl Iterator<Item = &'a MemberView>) -> String {
+    members.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+// === impl Summary ===
+
+impl Summary {
+    fn of(view: &ClusterView, message: &str) -> Self {
+        let troubled = view.members.iter().filter(|member| !member.why_not.is_empty());
+        Self {
+            message: format!("{}: {message}", view.name),
+            stopped: view.stopped,
+            primary: primary(view).map(|member| member.name.clone()),
+            unreachable: view.members.iter().filter(|member| is_unreachable(member)).map(|member| member.name.clone()).collect(),
+            warnings: troubled.map(|member| format!("{}: {}", member.name, member.why_not)).collect(),
+            ..Self::default()
+        }
+    }
+
+    fn print(&self, output: Output) -> Result<(), Failure> {
+        let mut lines: Vec<String> = self.warnings.iter().map(|warning| format!("warning: {warning}")).collect();
+        lines.extend((self.archived == Some(true)).then(|| "the last commit is archived".to_owned()));
+        lines.push(self.message.clone());
+        crate::print(output, self, || lines.join("\n"))
+    }
+}

@@ -1,0 +1,85 @@
+//! Uploads the last commits of a primary that has shut down, up to the position that its agent left in a file.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+use regent_archive::{Reign, Serving};
+use regent_core::message::Role;
+use regent_node::clock;
+use regent_node::state::final_position::{self, FinalPosition};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Archive, primaries};
+
+/// The limit of the upload when this process is exiting.
+pub(super) const UPLOAD: Duration = Duration::from_secs(20);
+/// If the agent got the same signal, its status shows that within this time.
+const SAME_SIGNAL: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_secs(1);
+
+/// Returns when the agent has left a final position.
+pub(super) async fn announced(directory: &Path) {
+    loop {
+        sleep(POLL).await;
+        if final_position::read(directory).is_some() {
+            return;
+        }
+    }
+}
+
+// === impl Archive ===
+
+impl Archive {
+    pub(super) fn final_position(&self) -> Option<FinalPosition> {
+        final_position::read(self.config.exchange())
+    }
+
+    /// Does nothing unless the server has shut down as primary. Returns whether it has uploaded.
+    pub(super) async fn upload_tail(&mut self) -> anyhow::Result<bool> {
+        let Some(end) = self.final_position() else { return Ok(false) };
+        let Some(view) = self.last_view.clone().filter(|view| !view.cluster_id.is_empty()) else { return Ok(false) };
+        // A later primary archives these commits itself, and the local files may have been replaced since.
+        let is_current = (&view.cluster_id, view.life) == (&end.cluster_id, end.life) && view.epoch <= end.epoch;
+        if is_current {
+            let serving = Serving {
+                reign: Reign { generation: view.generation, epoch: end.epoch },
+                member: self.config.member.name.clone(),
+                held: end.position,
+                asked: clock::instant(end.at_ms).context("the final position has an invalid time")?,
+                appointed: primaries(&view),
+            };
+            self.upload(&view, &serving, serving.asked).await?;
+            tracing::info!(position = %serving.held, "Archived the last commit before the shutdown");
+        }
+        if let Err(error) = final_position::remove(self.config.exchange()) {
+            tracing::debug!(%error, "Cannot remove the final position");
+        }
+        Ok(is_current)
+    }
+
+    /// The last work of this process.
+    pub(super) async fn finish(&mut self) {
+        let _late = timeout(self.config.hand_over_patience() + self.config.stop_patience(), self.outlast_primary()).await;
+        if let Err(error) = timeout(UPLOAD, self.upload_tail()).await.unwrap_or_else(|_| Err(anyhow!("timed out"))) {
+            tracing::error!("The last commits are not archived until the next start: {error:#}");
+        }
+        self.status.write().await;
+    }
+
+    /// When all processes get SIGTERM at once, the primary still accepts writes for a moment.
+    async fn outlast_primary(&mut self) {
+        let began = Instant::now();
+        loop {
+            let is_early = began.elapsed() < SAME_SIGNAL;
+            let Ok(view) = self.look().await else { return };
+            let me = view.named(&self.config.member.name).filter(|me| me.epoch == view.epoch && view.primary == Some(me.id));
+            // PostgreSQL's final position is read after the server has exited.
+            let is_coming = me.is_some_and(|me| me.leaving || (me.role == Role::Primary && (is_early || view.stopped)));
+            if !is_coming || self.final_position().is_some() {
+                return;
+            }
+            sleep(SAME_SIGNAL).await;
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! The file in which the agent tells the archiver where a primary that was shut down has ended. The agent may exit before the
+//! archiver could ask it.
+
+use std::io;
+use std::path::Path;
+
+use regent_core::{Epoch, Position};
+use serde::{Deserialize, Serialize};
+
+use super::exchange;
+
+const FILE: &str = "final-position.json";
+
+/// The end of one epoch's WAL or binlog.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct FinalPosition {
+    pub cluster_id: String,
+    pub life: u64,
+    pub epoch: Epoch,
+    pub position: Position,
+    /// Everything that was acknowledged before this Unix time is in `position`.
+    pub at_ms: u64,
+}
+
+/// Blocks.
+pub fn write(directory: &Path, end: &FinalPosition) -> io::Result<()> {
+    regent_sys::file::write_shared(&directory.join(FILE), serde_json::to_vec(end)?)
+}
+
+/// Blocks.
+pub fn read(directory: &Path) -> Option<FinalPosition> {
+    serde_json::from_slice(&exchange::read(&directory.join(FILE)).ok()?).ok()
+}
+
+/// Blocks.
+pub fn remove(directory: &Path) -> io::Result<()> {
+    std::fs::remove_file(directory.join(FILE))
+}

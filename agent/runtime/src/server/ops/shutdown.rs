@@ -1,0 +1,102 @@
+//! Ends the writes of a primary that shuts down without a successor.
+
+use std::time::Duration;
+
+use regent_core::member::OpOutcome;
+use regent_core::message::Role;
+use regent_core::view::MemberView;
+use regent_core::{EngineKind, Epoch, Position};
+use regent_engine::{Demoted, EngineError, Fault};
+use regent_node::clock;
+use regent_node::state::final_position::{self, FinalPosition};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::stop::DEMOTE_MIN;
+use super::{DEMOTE, Operator, SHORT};
+use crate::shutdown::{POLL, peers};
+
+/// How long replicas get to receive the last transactions. The others receive them after the next start.
+const CATCH_UP: Duration = Duration::from_secs(30);
+
+// === impl Operator ===
+
+impl Operator {
+    pub(super) async fn end_writes(&self, epoch: Epoch) -> Result<OpOutcome, EngineError> {
+        let stopped = self.engine.kind() == EngineKind::Postgres;
+        let position = if stopped { self.shut_down_postgres().await? } else { Some(self.make_read_only(epoch).await?) };
+        if let Some(position) = &position {
+            self.tell_archiver(epoch, position.clone(), clock::wall_ms()).await;
+            // PostgreSQL's shutdown waits for its replicas by itself.
+            if !stopped && timeout(CATCH_UP.min(self.stop_patience / 3), self.replicas_reach(position)).await.is_err() {
+                tracing::warn!(%position, "Shutting down before all replicas have received the final position");
+            }
+        }
+        Ok(OpOutcome::Final { position, stopped })
+    }
+
+    /// A fast shutdown closes a session that waits for a replica without acknowledging its commit, so it is always safe.
+    async fn shut_down_postgres(&self) -> Result<Option<Position>, EngineError> {
+        if let Err(error) = self.engine.demote(DEMOTE).await {
+            tracing::warn!(%error, "The shutdown terminates all client sessions");
+        }
+        self.stop().await?;
+        let mut position = self.engine.stopped_position(self.shared.host()).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "The final position cannot be read");
+            None
+        });
+        if let Some(Position::Postgres(wal)) = &mut position {
+            // It is one byte into the shutdown checkpoint. A restore can only reach the end of a whole record.
+            wal.lsn.0 -= 1;
+        }
+        Ok(position)
+    }
+
+    /// MySQL and MariaDB become read-only only after every running commit, so success proves that none waits for a replica.
+    async fn make_read_only(&self, epoch: Epoch) -> Result<Position, EngineError> {
+        let until = Instant::now() + self.stop_patience / 3;
+        let mut deadline = DEMOTE_MIN;
+        loop {
+            let error = match self.engine.demote(deadline).await {
+                Ok(Demoted::Fenced(position)) => return Ok(position),
+                Ok(Demoted::StopIt) => return Err(EngineError::new("shut down", Fault::Server, "the server is still writable")),
+                Err(error) => error,
+            };
+            let asked_ms = clock::wall_ms();
+            let status = self.engine.status(SHORT).await?;
+            let acknowledges = |peer: &MemberView| peer.role == Role::Replica && peer.in_sync_set;
+            let is_stuck = status.waiting_commits > 0 && !peers(&self.shared).await.iter().any(acknowledges);
+            if is_stuck || Instant::now() >= until {
+                self.tell_archiver(epoch, status.position, asked_ms).await;
+                return Err(if is_stuck {
+                    EngineError::new("shut down", Fault::Refused, "commits wait for a replica")
+                } else {
+                    error
+                });
+            }
+            tracing::info!(%error, "Closing the sessions that block the shutdown");
+            self.engine.close_blockers(SHORT).await?;
+            deadline = DEMOTE;
+            sleep(POLL).await;
+        }
+    }
+
+    async fn replicas_reach(&self, position: &Position) {
+        let is_behind =
+            |peer: &MemberView| peer.role == Role::Replica && peer.held.as_ref().is_some_and(|held| !held.contains(position));
+        while peers(&self.shared).await.iter().any(is_behind) {
+            sleep(POLL).await;
+        }
+    }
+
+    async fn tell_archiver(&self, epoch: Epoch, position: Position, at_ms: u64) {
+        let (cluster_id, life) = (self.proven_cluster().unwrap_or_default(), self.state.borrow().life);
+        let (end, directory) = (FinalPosition { cluster_id, life, epoch, position, at_ms }, self.shared.exchange.clone());
+        let written = timeout(SHORT, tokio::task::spawn_blocking(move || final_position::write(&directory, &end))).await;
+        if !matches!(written, Ok(Ok(Ok(())))) {
+            tracing::warn!(
+                ?written,
+                "Cannot pass the final position to the archiver: the last commits are archived after the next start"
+            );
+        }
+    }
+}
