@@ -277,6 +277,10 @@ rows:
     needs: [root, micromamba]
     seconds: 480
     run: chaos/data/run.sh $ENGINE test_released.py
+  - name: shutdown
+    needs: [root]
+    seconds: 420
+    run: chaos/data/run.sh $ENGINE test_shutdown.py
   - name: doctor
     needs: [root, micromamba]
     seconds: 240

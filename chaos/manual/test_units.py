@@ -2,7 +2,6 @@
 
 import os
 import signal
-import time
 
 import commands
 import pytest
@@ -76,14 +75,19 @@ def back_up():
         assert not succeeds(host, "systemctl is-failed 'regent-*'")
 
 
-def kill_the_agent():
+def reload_the_agent():
     wait_for_members()
     started = sql("SELECT pg_postmaster_start_time()")
-    run("db1", "systemctl kill -s KILL regent-agent")
-    # Longer than the lease: nothing may happen in this time.
-    time.sleep(5)
+    run("db1", "echo 'no_such_key: 1' >> /etc/regent/regent.yaml")
+    assert not succeeds("db1", "systemctl reload regent-agent") and answers(1, "primary")
+    run("db1", "sed -i /no_such_key/d /etc/regent/regent.yaml; systemctl reload regent-agent")
     assert answers(1, "primary") and sql("SELECT pg_postmaster_start_time()") == started
     sql("INSERT INTO orders VALUES (1001)")
+
+
+def stop_and_start():
+    Page("operate/stop-and-start").paste("Stop the cluster", "Start the cluster")
+    wait_for_members()
 
 
 def lose_the_host():
@@ -110,5 +114,6 @@ def test_units(empty_hosts):
     start_old_server()
     adopt()
     back_up()
-    kill_the_agent()
+    reload_the_agent()
+    stop_and_start()
     stop(lose_the_host())
