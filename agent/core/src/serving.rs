@@ -69,6 +69,9 @@ impl Serving {
 }
 
 fn check_cluster(view: &ClusterView) -> Verdict {
+    if view.stopped {
+        return Err((Reason::ClusterStopped, "the cluster is stopped".to_owned()));
+    }
     let selected = view.primary.filter(|_| view.phase == Some(Phase::Serving));
     let Some(primary) = view.members.iter().find(|member| Some(member.id) == selected) else {
         return Err((Reason::NoPrimary, view.status.clone()));

@@ -5,6 +5,7 @@ use std::time::Duration;
 use regent_client::{Method, StatusCode};
 use regent_core::backup::BackupStatus;
 use regent_core::message::{Role, ServerStatus};
+use regent_core::serving::Serving;
 use regent_core::state::Phase;
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Position, Reason};
@@ -137,7 +138,7 @@ fn pending_stop(view: &ClusterView) -> Option<String> {
 }
 
 fn pending_primary(view: &ClusterView) -> Option<String> {
-    let serves = !view.stopped && view.phase == Some(Phase::Serving) && primary(view).is_some_and(|primary| primary.writable);
+    let serves = Serving::of(view).ok;
     (!serves).then(|| view.status.clone())
 }
 

@@ -46,6 +46,10 @@ use tokio::time::{Instant, sleep_until};
 
 /// Between two looks at a lock that another process has.
 const LOCKED: Duration = Duration::from_secs(1);
+/// Between two attempts to reach an agent that has never answered.
+const AGENT_RETRY: Duration = Duration::from_secs(1);
+/// Between two attempts to upload the last commits before a shutdown.
+const TAIL_RETRY: Duration = Duration::from_secs(5);
 /// In a pod, between two looks at settings that cannot be used.
 const UNUSABLE: Duration = Duration::from_secs(15);
 
@@ -269,8 +273,10 @@ impl Archive {
 
     /// Until the next round. What is found out about the store meanwhile is told at once.
     async fn rest(&mut self, next: Instant) {
-        // After a failed final upload, the retry waits for the next round.
-        let is_primary = self.serves.is_some() && self.final_position().is_none();
+        // With a long `interval_s`, neither the first contact with the agent nor a failed final upload may wait for it.
+        let (has_tail, has_view) = (self.final_position().is_some(), self.last_view.is_some());
+        let retry = if has_view { has_tail.then_some(TAIL_RETRY) } else { Some(AGENT_RETRY) };
+        let next = retry.map_or(next, |pause| next.min(Instant::now() + pause));
         loop {
             let news = async {
                 match &mut self.serves {
@@ -280,7 +286,7 @@ impl Archive {
             };
             tokio::select! {
                 () = sleep_until(next) => return,
-                () = shutdown::announced(self.config.exchange()), if is_primary => return,
+                () = shutdown::announced(self.config.exchange()), if !has_tail => return,
                 news = news => self.status.look(news),
             }
             self.status.write().await;
@@ -326,7 +332,9 @@ impl Archive {
 
     async fn look(&mut self) -> anyhow::Result<ClusterView> {
         let view = self.agent.cluster().await?;
-        self.last_view = Some(view.clone());
+        if !view.cluster_id.is_empty() {
+            self.last_view = Some(view.clone());
+        }
         Ok(view)
     }
 

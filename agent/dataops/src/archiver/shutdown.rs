@@ -38,7 +38,7 @@ impl Archive {
     /// Does nothing unless the server has shut down as primary. Returns whether it has uploaded.
     pub(super) async fn upload_tail(&mut self) -> anyhow::Result<bool> {
         let Some(end) = self.final_position() else { return Ok(false) };
-        let Some(view) = self.last_view.clone().filter(|view| !view.cluster_id.is_empty()) else { return Ok(false) };
+        let Some(view) = self.last_view.clone() else { return Ok(false) };
         // A later primary archives these commits itself, and the local files may have been replaced since.
         let is_current = (&view.cluster_id, view.life) == (&end.cluster_id, end.life) && view.epoch <= end.epoch;
         if is_current {

@@ -27,7 +27,6 @@ pub(super) fn primary(facts: &Facts, view: &ClusterView) -> Verdicts {
             format!("several servers report that they are writable: {}", writers.join(", ")),
             "Run doctor again, because a switchover can look like this. If it persists, stop the server that is not the primary.",
         ),
-        _ if view.stopped => failed("the cluster is stopped", "Run `regentctl start`."),
         _ if is_standby(view) => skipped(format!("this is a standby cluster: {}", view.status)),
         // The primary's own agent must agree, because the leader's report of it may be old.
         Some(primary) => match Serving::of(facts.of(primary, |agent| &agent.cluster)?) {
