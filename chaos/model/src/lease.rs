@@ -1,7 +1,7 @@
 //! Who may write, and until when (docs/development/failover-protocol.md).
 //!
 //! ```text
-//!   holder:  sends ───────────────── sent + lease ► killed           Request: Sent ► Confirmed ► Granted
+//!   holder:  sends ───────────────── sent + lease ► suspended        Request: Sent ► Confirmed ► Granted
 //!   leader:     round ► answers ───────────────── answered + lease + margin ► another epoch
 //! ```
 //!
@@ -11,7 +11,9 @@
 
 mod holder;
 mod leader;
+mod sole_voter;
 mod state;
+mod suspension;
 
 pub use state::Lease;
 
@@ -38,15 +40,17 @@ impl Model for LeaseModel {
     type State = Lease;
 
     fn initial(&self) -> Lease {
-        Lease::first()
+        if self.bounds.sole_voter { Lease::of_sole_voter() } else { Lease::first() }
     }
 
     fn steps(&self, state: &Lease) -> Steps {
         let mut steps = Steps::with_capacity(16);
         self.time_passes(state, &mut steps);
         self.lead(state, &mut steps);
+        self.grow(state, &mut steps);
         for member in 0..2 {
             self.hold(state, member, &mut steps);
+            self.end_suspension(state, member, &mut steps);
         }
         steps
     }
@@ -76,6 +80,7 @@ impl Model for LeaseModel {
                 Server::Closed => "closed".to_owned(),
                 Server::Opening(epoch) => format!("about to open in {epoch}"),
                 Server::Open(epoch) => format!("OPEN in {epoch}"),
+                Server::Suspended(epoch) => format!("suspended in {epoch}"),
             };
             let (left, armed) = (member.lease_left, member.armed);
             line.push_str(&format!("; {} {server}, lease {left}, armed {armed}, vacated {}", letter(name), member.vacated));

@@ -21,6 +21,8 @@ pub struct Bounds {
     pub requests: u8,
     /// Whether a person may shorten the lease.
     pub shorten: bool,
+    /// Whether the cluster starts with one voter and grows.
+    pub sole_voter: bool,
     /// Members that may not be promoted: a bit each.
     pub nofailover: u8,
     /// Whether replicas acknowledge what only their machine's memory has, and machines lose that.
@@ -45,6 +47,7 @@ impl Bounds {
             versions: 4,
             requests: 1,
             shorten: false,
+            sole_voter: false,
             nofailover: 0,
             memory: false,
             visible: false,

@@ -148,6 +148,14 @@ safeguards! {
     ArmedForOneEpoch "armed-for-one-epoch" Lease [crashes = 0, epochs = 3, shorten = true];
     /// A grant matches one request.
     GrantMatchesRequest "grant-matches-request" Lease [crashes = 0, requests = 2];
+    /// A suspended server resumes only under an unexpired lease.
+    ResumeNeedsLease "resume-needs-lease" Lease [crashes = 0];
+    /// That lease is for the epoch in which the server was suspended.
+    ResumeInSameEpoch "resume-in-same-epoch" Lease [crashes = 0];
+    /// A failover is not cancelled once its promotion has been proposed.
+    NoResumeAfterProposal "no-resume-after-proposal" Lease [crashes = 0];
+    /// A sole voter's supervisor enforces the lease again before another member votes.
+    FenceBeforeSecondVoter "fence-before-second-voter" Lease [crashes = 0, sole_voter = true];
 }
 
 /// Which safeguards are on.

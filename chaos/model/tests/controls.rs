@@ -95,4 +95,9 @@ controls! {
     a_deadline_of_an_older_epoch_is_too_late_for_a_newer_one: ArmedForOneEpoch => UNFENCED;
     // 10: clocks.
     clocks_that_drift_beyond_the_margin_leave_an_epoch_unfenced: ClocksWithinMargin => UNFENCED;
+    // 11: fencing without a kill.
+    a_server_that_resumes_without_a_lease_outlives_its_epoch: ResumeNeedsLease => UNFENCED;
+    the_lease_of_a_later_epoch_must_not_resume_a_server: ResumeInSameEpoch => UNFENCED;
+    a_server_that_resumes_after_a_proposed_promotion_outlives_its_epoch: NoResumeAfterProposal => UNFENCED;
+    a_former_sole_voter_that_is_never_fenced_outlives_its_epoch: FenceBeforeSecondVoter => UNFENCED;
 }

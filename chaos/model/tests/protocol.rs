@@ -49,6 +49,12 @@ fn a_crash_and_two_requests_leave_one_writer() {
 }
 
 #[test]
+fn a_cluster_that_grows_from_a_sole_voter_has_one_writer() {
+    let bounds = Bounds { sole_voter: true, ..Bounds::small() };
+    assert!(holds(Part::Lease, bounds).states > 1000);
+}
+
+#[test]
 fn the_same_bounds_are_the_same_run() {
     let run = || {
         let safeguard = Safeguard::TightenServerFirst;

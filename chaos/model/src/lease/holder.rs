@@ -83,6 +83,7 @@ impl LeaseModel {
         }
         let mut next = *state;
         (next.members[member].armed, next.members[member].armed_epoch) = (me.lease_left, me.lease_epoch);
+        next.members[member].exempt = state.agreed.alone;
         steps.push(Step { what: What::new("{m} arms its switch: {n} ticks", member, me.lease_left), fault: false, next });
     }
 
@@ -165,13 +166,15 @@ fn vacate(state: &Lease, member: usize, steps: &mut Steps) {
     }
 }
 
-/// The supervisor kills at the deadline, whether or not the server is open.
+/// At the deadline the supervisor suspends an open server, and kills any other.
 fn tick(member: &mut Member) {
     member.lease_left = member.lease_left.saturating_sub(1);
     if member.armed > 0 {
         member.armed -= 1;
-        if member.armed == 0 {
-            end(member);
+        match member.server {
+            _ if member.armed > 0 || member.exempt => {}
+            Server::Open(epoch) | Server::Suspended(epoch) => member.server = Server::Suspended(epoch),
+            _ => end(member),
         }
     }
     for slot in &mut member.requests {
@@ -180,9 +183,10 @@ fn tick(member: &mut Member) {
 }
 
 /// The server has ended.
-fn end(member: &mut Member) {
-    if let Server::Opening(epoch) | Server::Open(epoch) = member.server {
+pub(super) fn end(member: &mut Member) {
+    if let Server::Opening(epoch) | Server::Open(epoch) | Server::Suspended(epoch) = member.server {
         member.vacated = member.vacated.max(epoch);
     }
     (member.server, member.armed, member.armed_epoch, member.lease_left) = (Server::Off, 0, 0, 0);
+    member.exempt = false;
 }

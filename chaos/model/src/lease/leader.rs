@@ -18,8 +18,12 @@ impl LeaseModel {
             }
         }
         self.start_early_round(state, steps);
+        // A sole voter is its own leader, and replaces only a primary that has vacated its epoch.
+        if state.agreed.others_vote {
         self.elect(state, steps);
         begin_replacement(state, steps);
+        }
+        self.cancel_replacement(state, steps);
         self.shorten(state, steps);
         self.propose(state, steps);
         commit(state, steps);
@@ -125,7 +129,7 @@ impl LeaseModel {
         if !leader.replacing || leader.undecided.is_some() || !(over || leader.told) || state.agreed.epoch >= self.bounds.epochs {
             return;
         }
-        for member in 0..2 {
+        for member in 0..=u8::from(state.agreed.others_vote) {
             let mut next = *state;
             next.leader.undecided = Some(member);
             let what = What::new("the leader proposes to appoint {m}", usize::from(member), 0);
@@ -148,7 +152,7 @@ fn commit(state: &Lease, steps: &mut Steps) {
     let Some(member) = state.leader.undecided else { return };
     let mut next = *state;
     let (epoch, lease) = (state.agreed.epoch + 1, state.agreed.lease);
-    next.agreed = Agreed { epoch, primary: member, lease, longest: lease };
+    next.agreed = Agreed { epoch, primary: member, lease, longest: lease, ..state.agreed };
     // The leader looks at the state again before it answers: its rounds for the old epoch lead to nothing.
     for request in next.members.iter_mut().flat_map(|member| &mut member.requests).flatten() {
         if request.stage == Stage::Confirmed(state.leader.office) {

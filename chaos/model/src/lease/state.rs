@@ -35,6 +35,10 @@ pub struct Agreed {
     pub lease: u8,
     /// The longest that was valid in this epoch.
     pub longest: u8,
+    /// The primary is the only member.
+    pub alone: bool,
+    /// Other members vote, so the cluster can decide without the primary.
+    pub others_vote: bool,
 }
 
 /// Who leads, and what the two that may lead remember.
@@ -69,10 +73,12 @@ pub struct Member {
     pub lease_epoch: u8,
     /// Ticks that are left of it.
     pub lease_left: u8,
-    /// Ticks until the supervisor kills; 0: not armed.
+    /// Ticks until the supervisor fences; 0: not armed.
     pub armed: u8,
     /// For which epoch.
     pub armed_epoch: u8,
+    /// The supervisor ignores the deadline, because the member was the sole voter.
+    pub exempt: bool,
     /// Its server never opens again in this epoch or an older one.
     pub vacated: u8,
     /// What it asked for, the newest last.
@@ -113,11 +119,20 @@ pub enum Server {
     Opening(u8),
     /// Open for writes.
     Open(u8),
+    /// Writable, but stopped by the supervisor at the lease deadline.
+    Suspended(u8),
 }
 
 // === impl Lease ===
 
 impl Lease {
+    /// Like [`Self::first`], before any other member has joined.
+    pub(super) fn of_sole_voter() -> Self {
+        let mut state = Self::first();
+        (state.agreed.alone, state.agreed.others_vote, state.members[0].exempt) = (true, false, true);
+        state
+    }
+
     /// A is open in epoch 1, under a fresh lease of a leader that has waited already.
     #[must_use]
     pub fn first() -> Self {
@@ -130,7 +145,7 @@ impl Lease {
             ..Member::default()
         };
         Self {
-            agreed: Agreed { epoch: 1, primary: 0, lease: LONG, longest: LONG },
+            agreed: Agreed { epoch: 1, primary: 0, lease: LONG, longest: LONG, alone: false, others_vote: true },
             leader: Leader {
                 office: 0,
                 led: 1,
