@@ -2,6 +2,7 @@
 
 mod compaction;
 mod heartbeat;
+mod instance;
 pub mod leadership;
 mod membership;
 pub mod options;
@@ -30,17 +31,16 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::identity::{Identity, IdentityError, RaftDir};
-use crate::peer::network::Factory;
 use crate::peer::server::Server;
 use crate::peer::{AddressBook, Budgets, CallError, Donation, Peers, keep_warm};
-use crate::raft::{Metrics, Raft, Types};
+use crate::raft::{CurrentRaft, Raft, Types};
 use crate::store::disk::Disk;
 use crate::store::{Agreed, LogStore, Machine};
 
+use instance::{Launcher, Runner};
 use leadership::Leadership;
-use options::{Options, UnsafeTimings};
+use options::{Options, Timings, UnsafeTimings};
 use propose::{ProposeError, Proposer};
-use pulse::Pulse;
 use view::RaftView;
 use watcher::Watcher;
 
@@ -62,8 +62,7 @@ struct Inner {
     admitted: Arc<AtomicBool>,
     address: SocketAddr,
     was_empty: bool,
-    raft: Raft,
-    raft_metrics: Metrics,
+    raft: CurrentRaft,
     disk: Arc<Disk>,
     peers: Arc<Peers>,
     proposer: Proposer,
@@ -71,8 +70,7 @@ struct Inner {
     leadership: watch::Receiver<Leadership>,
     failure: watch::Receiver<Option<String>>,
     membership: tokio::sync::Mutex<()>,
-    /// Within it a leader that lives is heard by everybody.
-    silence_max: Duration,
+    timings: watch::Sender<Timings>,
     /// Aborted when dropped.
     tasks: Mutex<JoinSet<()>>,
 }
@@ -179,10 +177,8 @@ impl Consensus {
             book.set(*member, address);
         }
         let peers = Arc::new(Peers::new(id, tls.clone(), book, dead_after));
-        let config = timings.config(&cluster).validate().map_err(|error| StartError::Raft(error.to_string()))?;
-        let factory = Factory { peers: Arc::clone(&peers), append_timeout: election_max };
-        let raft = Raft::new(id.0, Arc::new(config), factory, log.clone(), machine).await;
-        let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
+        let launcher = Launcher { cluster: cluster.clone(), peers: Arc::clone(&peers), log: log.clone(), machine };
+        let raft = CurrentRaft::new(launcher.start(timings).await.map_err(StartError::Raft)?);
 
         let (leadership_sender, leadership) = watch::channel(Leadership::unknown());
         let (failure_sender, failure) = watch::channel(None);
@@ -203,12 +199,11 @@ impl Consensus {
             agreed: agreed.clone(),
             heard: heard_sender,
         };
-        let raft_metrics = raft.metrics();
         let dir = Arc::new(tokio::sync::Mutex::new(dir));
         let watcher = Watcher {
             own: id,
             dir: Arc::clone(&dir),
-            metrics: raft_metrics.clone(),
+            metrics: raft.get().metrics(),
             agreed: agreed.clone(),
             disk: disk.failure(),
             peers: Arc::clone(&peers),
@@ -216,9 +211,8 @@ impl Consensus {
             failure: failure_sender,
         };
         let mut tasks = JoinSet::new();
-        tasks.spawn(watcher.run());
-        let (rhythm, quiet) = (heartbeat::HeartbeatSchedule::new(timings), Duration::from_millis(timings.election_min_ms));
-        tasks.spawn(Pulse { raft: raft.clone(), rhythm, quiet, heard }.run());
+        let (wanted_timings, changes) = watch::channel(timings);
+        tasks.spawn(Runner { launcher, current: raft.clone(), watcher, timings: changes, heard }.run(timings));
         tasks.spawn(Arc::new(server).run(listener));
         tasks.spawn(keep_warm(Arc::clone(&peers), leadership.clone(), election_max.max(Duration::from_millis(100))));
         let inner = Inner {
@@ -229,7 +223,6 @@ impl Consensus {
             address,
             was_empty,
             raft,
-            raft_metrics,
             disk,
             peers,
             proposer,
@@ -237,7 +230,7 @@ impl Consensus {
             leadership,
             failure,
             membership: tokio::sync::Mutex::default(),
-            silence_max: election_max + Duration::from_millis(timings.heartbeat_ms),
+            timings: wanted_timings,
             tasks: Mutex::new(tasks),
         };
         tracing::info!(member = %id, cluster, %address, "Takes part in Raft");
@@ -248,6 +241,23 @@ impl Consensus {
     #[must_use]
     pub fn id(&self) -> MemberId {
         self.inner.id
+    }
+
+    /// The timings that Raft runs with, or is restarting with.
+    #[must_use]
+    pub fn timings(&self) -> Timings {
+        *self.inner.timings.borrow()
+    }
+
+    /// Restarts this member's Raft instance if `timings` are new. On the leader, that causes an election.
+    ///
+    /// # Errors
+    ///
+    /// The timings cannot work. Nothing has changed.
+    pub fn set_timings(&self, timings: Timings) -> Result<(), UnsafeTimings> {
+        timings.check()?;
+        self.inner.timings.send_if_modified(|current| std::mem::replace(current, timings) != timings);
+        Ok(())
     }
 
     /// The identity of the Raft directory, as it was at the start.
@@ -322,7 +332,7 @@ impl Consensus {
     ///
     /// See [`ReadError`].
     pub async fn read_index(&self, timeout: Duration) -> Result<(), ReadError> {
-        let raft = &self.inner.raft;
+        let raft = &self.raft();
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout);
         let round = async {
             let linearizer: Linearizer<Types> = raft.get_read_linearizer(option).await.map_err(read_error)?;
@@ -359,7 +369,7 @@ impl Consensus {
     ///
     /// No leader in time, in words.
     pub async fn wait_for_recovery(&self, timeout: Duration) -> Result<(), String> {
-        self.inner.raft.wait_for_recovery(Some(timeout)).await.map(drop).map_err(|error| error.to_string())
+        self.raft().wait_for_recovery(Some(timeout)).await.map(drop).map_err(|error| error.to_string())
     }
 
     /// Tells `listener` how long each write to disk took; only the first listener is told. It must not block.
@@ -371,7 +381,7 @@ impl Consensus {
     #[must_use]
     pub fn metrics(&self) -> RaftView {
         // Copied at once: openraft waits for this lock.
-        let metrics = self.inner.raft_metrics.borrow_watched().clone();
+        let metrics = self.raft().metrics().borrow_watched().clone();
         RaftView::new(&metrics, &self.inner.disk.times())
     }
 
@@ -396,7 +406,7 @@ impl Consensus {
     /// Ends Raft, closes the peer port and the log. Also on the other clones.
     pub async fn shutdown(self) {
         self.inner.stop_tasks();
-        match tokio::time::timeout(SHUTDOWN_MAX, self.inner.raft.shutdown()).await {
+        match tokio::time::timeout(SHUTDOWN_MAX, self.raft().shutdown()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "Raft did not shut down cleanly"),
             Err(_) => tracing::warn!("Raft shutdown timed out"),
@@ -411,12 +421,12 @@ impl Consensus {
     /// The voters of the newest membership.
     fn wanted_voters(&self) -> std::collections::BTreeSet<u64> {
         // Copied at once: openraft waits for this lock.
-        let metrics = self.inner.raft_metrics.borrow_watched().clone();
+        let metrics = self.raft().metrics().borrow_watched().clone();
         metrics.membership_config.membership().get_joint_config().last().cloned().unwrap_or_default()
     }
 
-    pub(crate) fn raft(&self) -> &Raft {
-        &self.inner.raft
+    pub(crate) fn raft(&self) -> Raft {
+        self.inner.raft.get()
     }
 
     pub(crate) fn peers(&self) -> &Peers {

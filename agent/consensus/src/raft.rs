@@ -1,5 +1,7 @@
 //! The one place that fills openraft's type parameters.
 
+use std::sync::{Arc, PoisonError, RwLock};
+
 use openraft::impls::leader_id_std;
 use regent_core::state::{Applied, Command};
 
@@ -23,3 +25,21 @@ pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Type
 pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<Types, Vec<u8>>;
 pub(crate) type Metrics = openraft::type_config::alias::WatchReceiverOf<Types, openraft::RaftMetrics<Types>>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
+
+/// The running Raft instance. A change of the timings replaces it.
+#[derive(Clone)]
+pub(crate) struct CurrentRaft(Arc<RwLock<Raft>>);
+
+impl CurrentRaft {
+    pub(crate) fn new(raft: Raft) -> Self {
+        Self(Arc::new(RwLock::new(raft)))
+    }
+
+    pub(crate) fn get(&self) -> Raft {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set(&self, raft: Raft) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = raft;
+    }
+}

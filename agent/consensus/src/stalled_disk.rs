@@ -75,10 +75,10 @@ async fn members(tasks: &mut JoinSet<()>) -> Vec<Member> {
         let (_, leadership) = watch::channel(Leadership::unknown());
         let server = Server {
             tls,
-            raft: raft.clone(),
+            raft: crate::raft::CurrentRaft::new(raft.clone()),
             log,
             handler: Arc::new(Nobody),
-            proposer: Proposer { own, raft: raft.clone(), peers, leadership },
+            proposer: Proposer { own, raft: crate::raft::CurrentRaft::new(raft.clone()), peers, leadership },
             dead_after: SOON,
             budgets: Budgets::default(),
             admitted: Arc::new(AtomicBool::new(true)),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 use regent_core::{MemberId, Settings};
@@ -40,7 +41,7 @@ pub struct Options {
     pub handler: Arc<dyn PeerHandler>,
 }
 
-/// Timings of Raft, milliseconds. A change needs a restart of the agent.
+/// Timings of Raft, milliseconds. [`Consensus::set_timings`](crate::Consensus::set_timings) changes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timings {
     /// Between two heartbeats of a leader while somebody does not answer, or its machine is busy. Twice this is the time for an answer.
@@ -72,6 +73,11 @@ impl Timings {
             election_min_ms: settings.election_min_ms(),
             election_max_ms: settings.election_max_ms(),
         }
+    }
+
+    /// All members hear a live leader within this time.
+    pub(super) fn silence_max(self) -> Duration {
+        Duration::from_millis(self.election_max_ms + self.heartbeat_ms)
     }
 
     pub(crate) fn check(self) -> Result<(), UnsafeTimings> {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::leadership::Leadership;
 use crate::peer::{CallError, Peers};
-use crate::raft::Raft;
+use crate::raft::CurrentRaft;
 
 /// Longest wait for news of a leader before one is asked again.
 const LEADER_POLL: Duration = Duration::from_millis(20);
@@ -38,7 +38,7 @@ pub enum ProposeError {
 #[derive(Clone)]
 pub(crate) struct Proposer {
     pub(crate) own: MemberId,
-    pub(crate) raft: Raft,
+    pub(crate) raft: CurrentRaft,
     pub(crate) peers: Arc<Peers>,
     pub(crate) leadership: watch::Receiver<Leadership>,
 }
@@ -50,7 +50,7 @@ impl Proposer {
     pub(crate) async fn local(&self, command: Command, timeout: Duration) -> Result<Applied, ProposeError> {
         check_encoding(&command)?;
         let unknown = |why: &dyn std::fmt::Display| ProposeError::Unknown(why.to_string());
-        match tokio::time::timeout(timeout, self.raft.client_write(command)).await {
+        match tokio::time::timeout(timeout, self.raft.get().client_write(command)).await {
             Ok(Ok(response)) => Ok(response.data),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))) => {
                 Err(ProposeError::NotLeader(to.leader_id.map(MemberId)))

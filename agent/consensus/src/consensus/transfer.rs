@@ -35,7 +35,7 @@ impl Consensus {
         let stopped = |error: String| MembershipError::Unknown(error);
         self.raft().trigger().transfer_leader(to.0).await.map_err(|error| stopped(error.to_string()))?;
         // A task of its own: whoever asked may not wait so long.
-        tokio::spawn(take_back(self.raft().clone(), view.term, to, self.inner.silence_max));
+        tokio::spawn(take_back(self.raft(), view.term, to, self.timings().silence_max()));
         let seen = tokio::time::timeout(timeout, leadership.wait_for(|leadership| leadership.leader == Some(to))).await;
         let unknown = || MembershipError::Unknown(format!("{to} did not become Raft leader within {} ms", timeout.as_millis()));
         seen.map_err(|_| unknown())?.map(drop).map_err(|error| stopped(error.to_string()))

@@ -27,7 +27,7 @@ pub(super) struct Watcher {
 // === impl Watcher ===
 
 impl Watcher {
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(&mut self) {
         loop {
             if let Some(reason) = self.look().await {
                 self.end(reason);
@@ -46,11 +46,15 @@ impl Watcher {
         }
     }
 
-    /// Nobody leads from here on, and why.
-    fn end(&self, reason: String) {
+    pub(super) fn forget_leader(&self) {
         self.leadership.send_modify(|leadership| {
             leadership.update(Leadership { term: leadership.term, ..Leadership::unknown() });
         });
+    }
+
+    /// Nobody leads from here on, and why.
+    pub(super) fn end(&self, reason: String) {
+        self.forget_leader();
         tracing::error!(member = %self.own, reason, "Raft ended");
         self.failure.send_replace(Some(reason));
     }

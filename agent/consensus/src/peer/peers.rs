@@ -19,7 +19,7 @@ use crate::tls::Tls;
 
 /// All peers.
 pub(crate) struct Peers {
-    pub(super) own: MemberId,
+    pub(crate) own: MemberId,
     tls: Tls,
     book: Arc<AddressBook>,
     dead_after: Duration,

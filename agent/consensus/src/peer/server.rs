@@ -42,7 +42,7 @@ use super::network::{APPEND, HEARTBEAT, PRE_VOTE, SNAPSHOT, SnapshotMessage, TRA
 use super::served::{Body, serve};
 use super::{CONTROL_BODY_MAX, PeerHandler, RAFT_BODY_MAX, TIMEOUT_HEADER, socket};
 use crate::consensus::propose::Proposer;
-use crate::raft::{Raft, Snapshot, Types, Vote};
+use crate::raft::{CurrentRaft, Snapshot, Types, Vote};
 use crate::store::{Agreed, LogStore};
 use crate::tls::{Holder, Tls};
 
@@ -67,7 +67,7 @@ const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// What the port serves.
 pub(crate) struct Server {
     pub(crate) tls: Tls,
-    pub(crate) raft: Raft,
+    pub(crate) raft: CurrentRaft,
     pub(crate) log: LogStore,
     pub(crate) handler: Arc<dyn PeerHandler>,
     pub(crate) proposer: Proposer,
@@ -221,7 +221,7 @@ impl Server {
                     return self.heartbeat(rpc, limit / 2).await;
                 }
                 let came = Instant::now();
-                let answer = self.raft.append_entries(rpc).await;
+                let answer = self.raft.get().append_entries(rpc).await;
                 if answer.as_ref().is_ok_and(follows) {
                     self.heard.send_replace(came);
                 }
@@ -230,23 +230,23 @@ impl Server {
             (&Method::POST, VOTE) => {
                 let rpc: VoteRequest<Types> = read(request, RAFT_BODY_MAX).await?;
                 check_sender(from, &rpc.vote)?;
-                answer_raft(self.raft.vote(rpc).await)
+                answer_raft(self.raft.get().vote(rpc).await)
             }
             (&Method::POST, PRE_VOTE) => {
                 let rpc: VoteRequest<Types> = read(request, RAFT_BODY_MAX).await?;
                 check_sender(from, &rpc.vote)?;
-                answer_raft(self.raft.pre_vote(rpc).await)
+                answer_raft(self.raft.get().pre_vote(rpc).await)
             }
             (&Method::POST, TRANSFER) => {
                 let rpc: TransferLeaderRequest<Types> = read(request, RAFT_BODY_MAX).await?;
                 check_sender(from, rpc.from_leader())?;
-                json(&self.raft.handle_transfer_leader(rpc).await.map_err(stopped)?)
+                json(&self.raft.get().handle_transfer_leader(rpc).await.map_err(stopped)?)
             }
             (&Method::POST, SNAPSHOT) => {
                 let message: SnapshotMessage = read(request, RAFT_BODY_MAX).await?;
                 check_sender(from, &message.vote)?;
                 let snapshot = Snapshot { meta: message.meta, snapshot: message.data.into_bytes() };
-                json(&self.raft.install_full_snapshot(message.vote, snapshot).await.map_err(stopped)?)
+                json(&self.raft.get().install_full_snapshot(message.vote, snapshot).await.map_err(stopped)?)
             }
             _ => Err((StatusCode::NOT_FOUND, format!("no {path} here"))),
         }
@@ -257,7 +257,7 @@ impl Server {
     /// voted for until it was given.
     async fn heartbeat(&self, rpc: AppendEntriesRequest<Types>, patience: Duration) -> Reply {
         let (vote, came) = (rpc.vote, Instant::now());
-        let answer = match tokio::time::timeout(patience, self.raft.append_entries(rpc)).await {
+        let answer = match tokio::time::timeout(patience, self.raft.get().append_entries(rpc)).await {
             Ok(answer) => answer,
             Err(_) if self.log.voted(&vote) => Ok(AppendEntriesResponse::Success),
             Err(_) => return Err((StatusCode::SERVICE_UNAVAILABLE, "the vote is not on disk yet".to_owned())),

@@ -61,6 +61,11 @@ impl LogStore {
         Ok(mirror.vote.is_none() && mirror.log.is_empty() && mirror.purged.is_none())
     }
 
+    /// Waits until all earlier changes are on disk.
+    pub(crate) async fn flush(&self) -> io::Result<()> {
+        self.disk.write(Change::default()).await
+    }
+
     /// Whether `vote` is on disk and no other was given since.
     pub(crate) fn voted(&self, vote: &Vote) -> bool {
         self.read().is_ok_and(|mirror| mirror.vote.as_ref() == Some(vote))

@@ -32,7 +32,8 @@ pub struct Agreed {
     pub state: Arc<ClusterState>,
 }
 
-/// The state machine.
+/// The state machine. Clones share the snapshot and the channel, so only one may be in use.
+#[derive(Clone)]
 pub(crate) struct Machine {
     disk: Arc<Disk>,
     applied: Option<LogId>,
@@ -95,7 +96,14 @@ impl Machine {
 
     fn publish(&self) {
         let (index, term) = self.applied.map_or((0, 0), |id| (id.index, id.leader_id.term));
-        self.agreed.send_replace(Agreed { index, term, state: Arc::clone(&self.state) });
+        // A restarted Raft instance replays its log, and the agent must not see the state go back.
+        if index >= self.agreed.borrow().index {
+            self.agreed.send_replace(Agreed { index, term, state: Arc::clone(&self.state) });
+        }
+    }
+
+    pub(crate) fn has_clones(&self) -> bool {
+        self.agreed.sender_count() > 1
     }
 }
 

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use regent_consensus::{Consensus, IdentityError, StartError};
+use regent_consensus::{Consensus, IdentityError, StartError, Timings};
 use regent_core::MemberId;
 use regent_testkit::{InTime as _, assert_in_time};
 
@@ -131,5 +131,23 @@ async fn a_dropped_member_lets_go_of_its_directory() {
     assert_eq!(*failure.borrow(), None);
     cluster.members.insert(3, member);
     cluster.leader().await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_timings_take_effect_in_a_running_cluster() {
+    let mut cluster = Cluster::electing(3, 3).await;
+    cluster.create().await;
+    for (lease_ms, paused) in [(4500, true), (2400, false)] {
+        let timings = Timings::of(&regent_core::Settings::with_lease(lease_ms));
+        let term = cluster.member(1).leadership().borrow().term;
+        (1..=3).for_each(|id| cluster.member(id).set_timings(timings).unwrap());
+        wait_leadership(cluster.member(1), |seen| seen.term > term && seen.leader.is_some()).await;
+        assert!(cluster.member(1).propose(pause(paused), SOON).await.unwrap().is_done());
+        for id in 1..=3 {
+            wait_state(cluster.member(id), |agreed| agreed.state.paused == paused && agreed.state.created.is_some()).await;
+            assert_eq!(*cluster.member(id).failure().borrow(), None);
+        }
+    }
     cluster.shutdown().await;
 }

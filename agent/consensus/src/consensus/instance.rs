@@ -1,0 +1,83 @@
+//! Runs the Raft instance, and restarts it when the timings change, because openraft reads them only at its start.
+//!
+//! To Raft this is an ordinary restart of the member. The peer port, the router and the applied state are not affected.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::SHUTDOWN_MAX;
+use super::heartbeat::HeartbeatSchedule;
+use super::options::Timings;
+use super::pulse::Pulse;
+use super::watcher::Watcher;
+use crate::peer::Peers;
+use crate::peer::network::Factory;
+use crate::raft::{CurrentRaft, Raft};
+use crate::store::{LogStore, Machine};
+
+const POLL: Duration = Duration::from_millis(5);
+
+/// What all instances of one member share.
+pub(super) struct Launcher {
+    pub(super) cluster: String,
+    pub(super) peers: Arc<Peers>,
+    pub(super) log: LogStore,
+    /// Has applied nothing. Each instance gets a clone.
+    pub(super) machine: Machine,
+}
+
+pub(super) struct Runner {
+    pub(super) launcher: Launcher,
+    pub(super) current: CurrentRaft,
+    pub(super) watcher: Watcher,
+    pub(super) timings: watch::Receiver<Timings>,
+    /// When a leader was heard last.
+    pub(super) heard: watch::Receiver<Instant>,
+}
+
+impl Launcher {
+    pub(super) async fn start(&self, timings: Timings) -> Result<Raft, String> {
+        let config = timings.config(&self.cluster).validate().map_err(|error| error.to_string())?;
+        let factory = Factory { peers: Arc::clone(&self.peers), append_timeout: Duration::from_millis(timings.election_max_ms) };
+        let raft = Raft::new(self.peers.own.0, Arc::new(config), factory, self.log.clone(), self.machine.clone()).await;
+        raft.map_err(|error| error.to_string())
+    }
+
+    async fn restart(&self, old: &Raft, timings: Timings) -> Result<Raft, String> {
+        old.shutdown().await.map_err(|error| error.to_string())?;
+        // A new instance takes all that it reads for durable. Like every Raft write, this waits as long as the disk does.
+        self.log.flush().await.map_err(|error| error.to_string())?;
+        let released = async {
+            while self.machine.has_clones() {
+                sleep(POLL).await;
+            }
+        };
+        timeout(SHUTDOWN_MAX, released).await.map_err(|_| "the state machine did not stop")?;
+        self.start(timings).await
+    }
+}
+
+impl Runner {
+    /// Runs until Raft fails. `timings` are those of the current instance.
+    pub(super) async fn run(mut self, mut timings: Timings) {
+        loop {
+            let raft = self.current.get();
+            let quiet = Duration::from_millis(timings.election_min_ms);
+            let pulse = Pulse { raft: raft.clone(), rhythm: HeartbeatSchedule::new(timings), quiet, heard: self.heard.clone() };
+            self.watcher.metrics = raft.metrics();
+            tokio::select! {
+                _failed = async { tokio::join!(self.watcher.run(), pulse.run()) } => return,
+                Ok(()) = self.timings.changed() => timings = *self.timings.borrow_and_update(),
+            }
+            tracing::info!(?timings, "Restarting Raft with new timings");
+            self.watcher.forget_leader();
+            match self.launcher.restart(&raft, timings).await {
+                Ok(raft) => self.current.set(raft),
+                Err(error) => return self.watcher.end(format!("cannot restart Raft with new timings: {error}")),
+            }
+        }
+    }
+}
