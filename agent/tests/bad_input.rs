@@ -342,17 +342,14 @@ fn the_port_of_a_server_that_does_not_run_is_kept_for_it() {
 }
 
 #[test]
-fn a_lease_that_is_too_short_for_the_elections_that_run_is_refused_with_the_remedy() {
+fn one_request_changes_the_timings_of_a_running_raft() {
     let api = fixed_port(28_900);
     let (_member, _running) = alone(api);
-    until("\"epoch\":0", || get(api, "/cluster"));
-    let fast = r#"{"lease_ms":1000,"rpc_timeout_ms":100,"stop_budget_ms":250,"kill_budget_ms":100,"health_budget_ms":500}"#;
-    for path in ["/config?dry_run=true", "/config"] {
-        let refused = ask(api, "PATCH", path, fast);
-        assert!(refused.starts_with("HTTP/1.1 409"), "{path}: {refused}");
-        assert!(refused.contains("2 x 600") && refused.contains("restart the agents one by one"), "{path}: {refused}");
+    until("\"stall_tolerance_ms\":5000", || get(api, "/config"));
+    let refused = ask(api, "PATCH", "/config", r#"{"stall_tolerance_ms":5}"#);
+    assert!(refused.contains("use 1000 to 120000"), "{refused}");
+    for (change, election_ms) in [(r#"{"stall_tolerance_ms":10000}"#, 1200), (r#"{"lease_ms":1000}"#, 200)] {
+        until("HTTP/1.1 200", || ask(api, "PATCH", "/config", change));
+        until(&format!("\"election_max_ms\":{election_ms}"), || get(api, "/cluster"));
     }
-    assert!(get(api, "/config").contains("\"lease_ms\":3000"), "nothing has changed");
-    // What does not touch the times is nobody's business here; a cluster that is just being made is asked again.
-    until("HTTP/1.1 200", || ask(api, "PATCH", "/config", r#"{"durability":"strict"}"#));
 }

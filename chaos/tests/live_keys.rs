@@ -121,7 +121,15 @@ async fn takes_nobody_in(cluster: &Cluster, gone: MemberId) -> Result<()> {
     let tls = Tls::load(&files.ca, &files.cert, &files.key)?;
     let info =
         MemberInfo { name: "somebody".to_owned(), peer_address: cluster.member(gone)?.peer_address(), ..MemberInfo::default() };
-    let join = Join { directory: 7, id: None, info, engine: cluster.engine(), reads_all_settings: true, brakes: true };
+    let join = Join {
+        directory: 7,
+        id: None,
+        info,
+        engine: cluster.engine(),
+        reads_all_settings: true,
+        brakes: true,
+        knows_stall_tolerance: true,
+    };
     let request = PeerRequest::Join(Box::new(join));
     let until = Instant::now() + TAKEN;
     loop {

@@ -1,11 +1,10 @@
 //! Parses the JSON of a request into an [`Action`].
 
+use regent_core::MemberId;
 use regent_core::requests::{ChangePrimary, HandOver, Recover, Reinitialize, Restore, TakeBack, Verify};
-use regent_core::settings::FirstSettings;
 use regent_core::view::ClusterView;
-use regent_core::{EngineKind, MemberId, Settings};
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::backend::{ActError, Action, Backend};
 use crate::patroni::find;
@@ -86,41 +85,7 @@ pub(crate) fn removal(name: &str, backend: &dyn Backend, force: bool, dry_run: b
     Ok(Action::Remove { member: named(&backend.cluster(), name)?, force, dry_run })
 }
 
-/// Settings after `body` was laid over the current ones (`merge`: PATCH, null stands for the default) or over the defaults (PUT).
-/// Who writes the whole and leaves `acknowledge` out may not know it: it stays as it is.
-pub(crate) fn settings(body: Value, current: &Settings, engine: EngineKind, merge: bool) -> Result<Settings, ActError> {
-    let defaults = json!(Settings::default());
-    let mut whole = if merge { json!(current) } else { defaults.clone() };
-    whole["acknowledge"] = json!(current.acknowledge);
-    lay_over(&mut whole, body, &defaults);
-    let settings = read::<FirstSettings>(whole)?.of(engine);
-    settings.check().map_err(|unsafe_settings| ActError::Invalid(unsafe_settings.to_string()))?;
-    Ok(settings)
-}
-
-/// Settings as people see them: with what is not written where older agents read.
-pub(crate) fn shown(settings: &Settings) -> Value {
-    let mut shown = json!(settings);
-    shown["acknowledge"] = json!(settings.acknowledge);
-    shown["change_data_capture"] = json!(settings.change_data_capture);
-    shown["max_backlog_ms"] = json!(settings.max_backlog_ms);
-    shown
-}
-
-fn lay_over(whole: &mut Value, patch: Value, defaults: &Value) {
-    match (whole, patch) {
-        (Value::Object(fields), Value::Object(patches)) => {
-            for (name, patch) in patches {
-                let default = &defaults[&name];
-                lay_over(fields.entry(name).or_insert(Value::Null), patch, default);
-            }
-        }
-        (whole, Value::Null) => *whole = defaults.clone(),
-        (whole, patch) => *whole = patch,
-    }
-}
-
-fn read<T: DeserializeOwned>(body: Value) -> Result<T, ActError> {
+pub(crate) fn read<T: DeserializeOwned>(body: Value) -> Result<T, ActError> {
     serde_json::from_value(body).map_err(|error| ActError::Invalid(error.to_string()))
 }
 

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use crate::auth::{Guard, Peer};
 use crate::backend::{ActError, Action, Backend};
 use crate::body::{Reply, error_reply, json_object, json_reply, not_allowed, reply};
+use crate::config;
 use crate::diagnostics::{Diagnostics, Topic};
 use crate::health::Check;
 use crate::metrics::Metrics;
@@ -150,7 +151,7 @@ impl Handler {
             "/cluster" => json_reply(StatusCode::OK, &patroni::cluster_with_history(cluster)),
             "/history" => json_reply(StatusCode::OK, &cluster.history),
             "/site" => json_reply(StatusCode::OK, &json!(self.backend.site())),
-            "/config" => json_reply(StatusCode::OK, &act::shown(&self.backend.settings())),
+            "/config" => json_reply(StatusCode::OK, &config::shown(&self.backend.settings())),
             "/backups" => match self.backend.backups().await {
                 Some(status) => json_reply(StatusCode::OK, &json!(status)),
                 None => error_reply(StatusCode::NOT_FOUND, NO_BACKUPS),
@@ -228,12 +229,12 @@ impl Handler {
         }
         // Without a cluster there is nothing to change, which is said later.
         let engine = self.backend.cluster().engine.unwrap_or(EngineKind::Postgres);
-        let settings = match act::settings(body, &self.backend.settings(), engine, merge) {
+        let settings = match config::settings(body, &self.backend.settings(), engine, merge) {
             Ok(settings) => settings,
             Err(error) => return act_error(&error),
         };
         match self.backend.check_settings(&settings).await {
-            Ok(()) if dry_run => json_reply(StatusCode::OK, &json!({ "dry_run": true, "settings": act::shown(&settings) })),
+            Ok(()) if dry_run => json_reply(StatusCode::OK, &json!({ "dry_run": true, "settings": config::shown(&settings) })),
             Ok(()) => self.run(Action::SetSettings(settings)).await,
             Err(error) => act_error(&error),
         }

@@ -17,6 +17,7 @@ mod auth;
 mod backend;
 mod body;
 mod certificates;
+mod config;
 mod connection;
 mod diagnostics;
 mod handler;

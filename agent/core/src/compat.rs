@@ -6,6 +6,8 @@ use crate::versions::DATA_OF_NEWER;
 
 pub(crate) const UNHEALTHY: &str = "unhealthy";
 pub(crate) const STALLED: &str = "unhealthy: no progress";
+/// Why a lease is denied once a failover can no longer be cancelled.
+pub(crate) const BEING_REPLACED: &str = "a change of primary is in progress";
 pub(crate) const DIFFERS: &str = "differs from the primary's";
 /// Begins a message with [`Reason::MemberUnreachable`].
 pub const SILENT: &str = "silent";

@@ -25,6 +25,7 @@ mod replacement;
 mod reports;
 mod restart;
 mod restoring;
+mod silence;
 mod stop;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -59,6 +60,7 @@ pub struct Coordinator {
     pub(crate) unsettled: BTreeMap<u64, proposal_retry::PendingProposal>,
     pub(crate) replacement: Option<Replacement>,
     pub(crate) renewed: Option<(Epoch, Clocks)>,
+    signs_of_life: silence::SignsOfLife,
     /// How fast the primary's history grows, per second: bounds what is lost where commits wait for nobody.
     pub(crate) growth: f64,
     pub(crate) appointed_at: Option<(Epoch, Clocks)>,
@@ -113,6 +115,7 @@ impl Coordinator {
             unsettled: BTreeMap::new(),
             replacement: None,
             renewed: None,
+            signs_of_life: silence::SignsOfLife::default(),
             growth: 0.0,
             appointed_at: None,
             commit_ms: 0.0,
@@ -141,6 +144,7 @@ impl Coordinator {
 
     /// Takes one event, returns what is to be done, in order.
     pub fn step(&mut self, now: Clocks, input: Input) -> Vec<Output> {
+        self.note_isolation(now);
         match input {
             Input::Tick { wall_ms } => self.wall_ms = wall_ms,
             Input::State(state) => self.take_state(now, state),
@@ -197,6 +201,7 @@ impl Coordinator {
             self.appointed_at = Some((self.state.epoch, now));
             self.promote_sent = None;
             self.renewed = None;
+            self.signs_of_life = silence::SignsOfLife::default();
             let appointed = self.state.primary.as_ref().and_then(|primary| self.seen.get(&primary.member));
             self.held = appointed.and_then(|seen| Some((seen.at, seen.report.position.clone()?)));
             self.appointed(now);

@@ -17,9 +17,11 @@ mod backoff;
 mod dispatch;
 mod drain;
 mod events;
+mod fencing;
 mod following;
 mod goal;
 mod health;
+mod health_policy;
 mod lease_loop;
 mod memory;
 mod operation;
@@ -43,6 +45,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use events::{Input, Output};
+pub use fencing::Fence;
 pub use goal::Goal;
 pub use health::{Health, ProbeKind};
 pub use operation::{Aid, Op, OpOutcome, ServerFacts};
@@ -108,7 +111,11 @@ pub struct Member {
     pub(crate) op_next: u64,
     pub(crate) holder: Holder,
     pub(crate) armed: Option<(Epoch, Deadline)>,
+    fencing: fencing::Fencing,
     pub(crate) health: Health,
+    stalls: health_policy::Stalls,
+    /// See [`crate::message::Report::stream_closed`].
+    stream_closed: bool,
     outage: outage::OutageClock,
     pub(crate) status: Option<(Clocks, ServerFacts)>,
     /// The server's version, as it said last.
@@ -224,7 +231,10 @@ impl Member {
             op_next: 0,
             holder,
             armed: None,
+            fencing: fencing::Fencing::default(),
             health: Health::default(),
+            stalls: health_policy::Stalls::default(),
+            stream_closed: false,
             outage: outage::OutageClock::default(),
             status: None,
             version: String::new(),

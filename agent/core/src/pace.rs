@@ -54,7 +54,7 @@ impl Member {
             (Server::Up(What::Following { .. }), Goal::Follow { .. }) => self.follow_failures == 0 && !self.is_draining(),
             (Server::Up(What::Serving(epoch)), Goal::Serve { .. }) => {
                 let synchronous = self.state.sync.mode != SyncMode::Degraded;
-                let leased = self.holder.left(*epoch, now) > self.state.settings.lease() / 2;
+                let leased = self.holder.left(*epoch, now) > self.state.settings.lease() / 2 && !self.misses_renewals(now);
                 let committed = matches!(self.state.phase_of(*epoch), Some(Phase::Serving));
                 synchronous && leased && committed && self.sync.is_at_rest()
             }

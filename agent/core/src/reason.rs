@@ -46,6 +46,8 @@ reasons! {
         "Run `regentctl list` before you repeat it.";
     NotAStandby: "A cutover was requested, but the cluster replicates from no source server.",
         "Check `regentctl history`: the cutover may be done already.";
+    ServerSuspended: "The primary could not renew its lease, so its server is suspended. Its sessions wait.",
+        "Restore the connection between a majority of the agents. The server resumes by itself, and is killed after 40 s.";
     ServerUnhealthy: "Health probes failed for too long, so the agent stopped the server.",
         "Read the server's output in the supervisor log.";
     ServerStalled: "The server made no progress at all, so the agent stopped it.",

@@ -3,14 +3,12 @@
 //! `chaos/reference/generate.py` copies the settings' doc comments into `docs/reference/configuration.md`.
 
 mod initial;
-
-use std::time::Duration;
+mod timings;
 
 use serde::{Deserialize, Serialize};
 
-use crate::time::with_margin;
-
 pub use initial::FirstSettings;
+pub use timings::{DEFAULT_STALL_TOLERANCE_MS, DERIVED_TIMINGS, SUSPENSION_LIMIT};
 
 /// A replica that keeps up has so much to apply at times, ms.
 const BACKLOG_LEAST: u64 = 200;
@@ -34,7 +32,7 @@ pub struct Settings {
     /// MySQL and MariaDB: when a replica acknowledges a transaction. With `memory`, once its kernel has it. With `disk`, once it
     /// is on disk, which is [much slower](../concepts/durability.md). Clusters that predate this setting keep `disk`. Default:
     /// `memory`.
-    // Older agents cannot read this field or the next two, so each is omitted while it has the value that they assume.
+    // Older agents cannot read this field or the next three, so each is omitted while it has the value that they assume.
     #[serde(skip_serializing_if = "Acknowledge::is_disk")]
     pub acknowledge: Acknowledge,
     /// PostgreSQL: write the WAL that [CDC consumers](../connect/cdc.md) need. A change restarts the replicas one by one, then
@@ -45,17 +43,21 @@ pub struct Settings {
     /// time. Minimum 200. `0` or `null` disables throttling. Default: `300` at bootstrap.
     #[serde(skip_serializing_if = "is_off")]
     pub max_backlog_ms: u64,
-    /// How long a primary may accept writes after sending its last confirmed lease renewal. Minimum 500. Default: `3000`.
+    /// How long a silent or stalled primary is [tolerated](#stall-tolerance), from 1000 to 120000. It determines the next five
+    /// settings and the Raft timings. With `0` they follow `lease_ms`, as in clusters that predate this setting. Default: `5000`
+    /// at bootstrap.
+    #[serde(skip_serializing_if = "is_off")]
+    pub stall_tolerance_ms: u64,
+    /// How long a primary may accept writes after sending its last confirmed lease renewal. Minimum 500. Default: derived.
     pub lease_ms: u64,
-    /// Timeout of one call between agents. Minimum 20. Default: `300` (lease / 10).
+    /// Timeout of one call between agents. Minimum 20. Default: derived.
     pub rpc_timeout_ms: u64,
-    /// Time reserved for fencing at the end of the lease. Minimum 50. Default: `750` (lease / 4).
+    /// Time reserved for fencing at the end of the lease. Minimum 50. Default: derived.
     pub stop_budget_ms: u64,
-    /// Time reserved at the end of the stop budget for the supervisor to kill the server. Minimum 20. Default: `300` (lease /
-    /// 10).
+    /// Time reserved at the end of the stop budget for the supervisor to kill the server. Minimum 20. Default: derived.
     pub kill_budget_ms: u64,
     /// How long health probes may fail before the primary gives up its epoch. [Some cases](#health-probe-timeouts) allow a
-    /// multiple of it. Minimum 100. Default: `1500` (lease / 2).
+    /// multiple of it. Minimum 100. Default: derived.
     pub health_budget_ms: u64,
     /// Failover limits and timeouts. Default: as listed below.
     pub failover: Failover,
@@ -63,7 +65,7 @@ pub struct Settings {
     pub sync: Sync,
 }
 
-/// Settings as a person writes them: what is left out follows from the lease.
+/// Settings as a person writes them: what is left out follows from the stall tolerance, or from the lease.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Written {
@@ -72,6 +74,7 @@ struct Written {
     acknowledge: Option<Acknowledge>,
     change_data_capture: Option<bool>,
     max_backlog_ms: Option<u64>,
+    stall_tolerance_ms: Option<u64>,
     lease_ms: Option<u64>,
     rpc_timeout_ms: Option<u64>,
     stop_budget_ms: Option<u64>,
@@ -122,7 +125,8 @@ pub struct Failover {
     /// How long a restart under `min_interval_ms` may take before Regent fails over. Also how long a failover that may lose
     /// writes waits for a more advanced member that is still applying transactions. Default: `10000`.
     pub restart_timeout_ms: u64,
-    /// How long replicas that still hear from an unreachable primary's server may delay the failover. Default: `3000`.
+    /// How long replicas that still hear from an unreachable primary's server may delay the failover. With a stall
+    /// tolerance, they may always delay it until 10 s after the tolerance. Default: `3000`.
     pub corroboration_ms: u64,
 }
 
@@ -198,6 +202,16 @@ pub enum UnsafeSettings {
         /// Stop budget, ms.
         stop: u64,
     },
+    /// The stall tolerance is neither off nor usable.
+    #[error("stall_tolerance_ms = {value} is out of range: use {least} to {most}, or 0 for timings that follow lease_ms")]
+    ToleranceOutOfRange {
+        /// Its value, ms.
+        value: u64,
+        /// The least value, ms.
+        least: u64,
+        /// The greatest value, ms.
+        most: u64,
+    },
     /// Below what a machine can keep.
     #[error("{name} = {value} ms is too short: at least {least} ms")]
     TooShort {
@@ -214,14 +228,18 @@ pub enum UnsafeSettings {
 
 impl From<Written> for Settings {
     fn from(written: Written) -> Self {
-        let derived = written.lease_ms.map_or_else(Self::default, Self::with_lease);
+        let derived = match written.stall_tolerance_ms {
+            None | Some(0) => written.lease_ms.map_or_else(Self::default, Self::with_lease),
+            Some(ms) => Self { durability: written.durability, ..Self::default() }.with_stall_tolerance(ms),
+        };
         Self {
             durability: written.durability,
             required_acks: written.required_acks,
             acknowledge: written.acknowledge.unwrap_or_default(),
             change_data_capture: written.change_data_capture.unwrap_or_default(),
             max_backlog_ms: written.max_backlog_ms.unwrap_or_default(),
-            lease_ms: derived.lease_ms,
+            stall_tolerance_ms: derived.stall_tolerance_ms,
+            lease_ms: written.lease_ms.unwrap_or(derived.lease_ms),
             rpc_timeout_ms: written.rpc_timeout_ms.unwrap_or(derived.rpc_timeout_ms),
             stop_budget_ms: written.stop_budget_ms.unwrap_or(derived.stop_budget_ms),
             kill_budget_ms: written.kill_budget_ms.unwrap_or(derived.kill_budget_ms),
@@ -234,15 +252,16 @@ impl From<Written> for Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self::with_lease(3000)
+        Self::with_lease(timings::CLASSIC_LEASE_MS)
     }
 }
 
 impl Settings {
-    /// Whether every agent can read these: older ones do not know `acknowledge: memory`, `change_data_capture` and `max_backlog_ms`.
+    /// Whether every agent can read these: older ones do not know `acknowledge: memory`, `change_data_capture`, `max_backlog_ms` and
+    /// `stall_tolerance_ms`.
     #[must_use]
     pub fn are_plain(&self) -> bool {
-        self.acknowledge == Acknowledge::Disk && !self.change_data_capture && self.max_backlog_ms == 0
+        self.acknowledge == Acknowledge::Disk && !self.change_data_capture && self.max_backlog_ms == 0 && !self.tolerates_stalls()
     }
 
     /// The default profile at another lease, milliseconds.
@@ -254,6 +273,7 @@ impl Settings {
             acknowledge: Acknowledge::default(),
             change_data_capture: false,
             max_backlog_ms: 0,
+            stall_tolerance_ms: 0,
             lease_ms,
             rpc_timeout_ms: lease_ms / 10,
             stop_budget_ms: lease_ms / 4,
@@ -270,66 +290,13 @@ impl Settings {
         Self::with_lease(1000)
     }
 
-    /// The lease.
-    #[must_use]
-    pub fn lease(&self) -> Duration {
-        Duration::from_millis(self.lease_ms)
-    }
-
-    /// How often a primary renews and a replica reports: lease / 6.
-    #[must_use]
-    pub fn renew_interval(&self) -> Duration {
-        Duration::from_millis(self.lease_ms / 6)
-    }
-
-    /// Raft heartbeat: lease / 30.
-    #[must_use]
-    pub fn heartbeat_ms(&self) -> u64 {
-        (self.lease_ms / 30).max(10)
-    }
-
-    /// Shortest Raft election time-out: lease / 10.
-    #[must_use]
-    pub fn election_min_ms(&self) -> u64 {
-        self.lease_ms / 10
-    }
-
-    /// Longest Raft election time-out: lease / 5.
-    #[must_use]
-    pub fn election_max_ms(&self) -> u64 {
-        self.lease_ms / 5
-    }
-
-    /// Deadline of one call between agents.
-    #[must_use]
-    pub fn rpc_timeout(&self) -> Duration {
-        Duration::from_millis(self.rpc_timeout_ms)
-    }
-
-    /// A primary that was silent for this long is looked at: two renewals missed.
-    #[must_use]
-    pub fn silence(&self) -> Duration {
-        self.renew_interval() * 2
-    }
-
-    /// The same, if its replicas have lost their streams too: one renewal missed, however slow it may have been.
-    #[must_use]
-    pub fn silence_of_deserted(&self) -> Duration {
-        self.renew_interval() + self.rpc_timeout()
-    }
-
-    /// How long a new leader waits for grants of its predecessors.
-    #[must_use]
-    pub fn grant_wait(longest_lease: Duration) -> Duration {
-        with_margin(longest_lease)
-    }
-
     /// Refuses what cannot be safe.
     ///
     /// # Errors
     /// The inequality that fails, with its numbers.
     pub fn check(&self) -> Result<(), UnsafeSettings> {
-        let renew = self.lease_ms / 6;
+        self.check_tolerance()?;
+        let renew = self.renew_interval_ms();
         let (rpc, stop, lease) = (self.rpc_timeout_ms, self.stop_budget_ms, self.lease_ms);
         for (name, value, least) in [
             ("lease_ms", lease, 500),
@@ -363,17 +330,17 @@ impl Settings {
 
     /// Whether a healthy primary keeps its lease through the worst election, two time-outs of `election` ms.
     fn outlasts(&self, election: u64) -> bool {
-        let budgets = [election, election, self.lease_ms / 6, self.rpc_timeout_ms, self.stop_budget_ms];
+        let budgets = [election, election, self.renew_interval_ms(), self.rpc_timeout_ms, self.stop_budget_ms];
         budgets.into_iter().fold(0, u64::saturating_add) < self.lease_ms
     }
 
-    /// Refuses what is unsafe for now: agents take Raft's timings from their own settings, at their start. `election` is the
+    /// Refuses what is unsafe for now: agents before 0.2 take Raft's timings from their own settings, at their start. `election` is the
     /// longest election time-out that any of them runs with, ms.
     ///
     /// # Errors
     /// The inequality that fails, with its numbers and the remedy.
     pub fn check_running(&self, election: u64) -> Result<(), UnsafeSettings> {
-        let (renew, rpc, stop, lease) = (self.lease_ms / 6, self.rpc_timeout_ms, self.stop_budget_ms, self.lease_ms);
+        let (renew, rpc, stop, lease) = (self.renew_interval_ms(), self.rpc_timeout_ms, self.stop_budget_ms, self.lease_ms);
         if !self.outlasts(election) {
             return Err(UnsafeSettings::ElectionStillLonger { election, renew, rpc, stop, lease });
         }
@@ -430,6 +397,21 @@ mod tests {
     }
 
     #[test]
+    fn every_stall_tolerance_is_safe_in_every_mode_and_survives_storage() {
+        for (ms, durability) in (1000..=120_000).step_by(250).flat_map(|ms| [(ms, Durability::Sync), (ms, Durability::Async)]) {
+            let settings = Settings { durability, ..Settings::default() }.with_stall_tolerance(ms);
+            assert_eq!(settings.check(), Ok(()), "{ms}");
+            assert_eq!(serde_json::from_value::<Settings>(serde_json::json!(settings)).expect("settings"), settings);
+        }
+        for ms in [5, u64::MAX] {
+            assert!(matches!(
+                Settings::default().with_stall_tolerance(ms).check(),
+                Err(UnsafeSettings::ToleranceOutOfRange { .. })
+            ));
+        }
+    }
+
+    #[test]
     fn what_is_left_out_follows_from_the_lease() {
         let settings: Settings = serde_json::from_str(r#"{"lease_ms": 1000}"#).expect("settings");
         assert_eq!(settings, Settings::fast());
@@ -439,7 +421,7 @@ mod tests {
     #[test]
     fn older_agents_can_read_all_that_they_know() {
         let text = serde_json::to_string(&Settings::default()).expect("settings");
-        assert!(!text.contains("acknowledge") && !text.contains("backlog"), "{text}");
+        assert!(!text.contains("acknowledge") && !text.contains("backlog") && !text.contains("stall"), "{text}");
         assert!(!Settings { max_backlog_ms: 500, ..Settings::default() }.are_plain());
         let chosen = Settings { acknowledge: Acknowledge::Memory, max_backlog_ms: 500, ..Settings::default() };
         let text = serde_json::to_string(&chosen).expect("settings");

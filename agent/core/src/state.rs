@@ -28,7 +28,7 @@ use crate::settings::{Durability, Settings};
 
 /// How many failovers and switchovers are remembered.
 pub const HISTORY_MAX: usize = 200;
-/// A primary is new for so many health budgets: 15 s.
+/// A primary is new for so many health budgets.
 const NEW: u32 = 10;
 
 /// The replicated state of one cluster.
@@ -401,8 +401,12 @@ impl ClusterState {
             let new = in_vain > 0 && age <= budget * NEW + patience;
             return if new { patience } else { budget };
         }
-        let in_vain = self.history.iter().rev().take_while(|entry| Reason::ServerUnhealthy.is_in(&entry.why)).count();
-        budget * (4 << in_vain.min(2))
+        budget * (4 << self.unhealthy_streak().min(2))
+    }
+
+    /// How many of the latest promotions in a row replaced an unhealthy server.
+    pub(crate) fn unhealthy_streak(&self) -> u32 {
+        self.history.iter().rev().take_while(|entry| Reason::ServerUnhealthy.is_in(&entry.why)).map(|_| 1).sum()
     }
 
     /// [`Self::health_patience`] without the back-off, which is meant for overload: for a server that makes no progress at all.

@@ -38,6 +38,15 @@ impl Clocks {
         Self { boot: self.boot + by, raw: self.raw + by }
     }
 
+    pub(crate) fn minus(self, by: Duration) -> Self {
+        Self { boot: self.boot.saturating_sub(by), raw: self.raw.saturating_sub(by) }
+    }
+
+    /// This reading, or `other` if that is later.
+    pub(crate) fn or_later(self, other: Option<Self>) -> Self {
+        other.filter(|other| other.raw > self.raw).unwrap_or(self)
+    }
+
     /// The deadline `after` from now.
     #[must_use]
     pub fn deadline(self, after: Duration) -> Deadline {
@@ -87,6 +96,6 @@ impl Deadline {
     /// This deadline, `by` earlier.
     #[must_use]
     pub fn earlier_by(self, by: Duration) -> Self {
-        Self(Clocks { boot: self.0.boot.saturating_sub(by), raw: self.0.raw.saturating_sub(by) })
+        Self(self.0.minus(by))
     }
 }

@@ -244,6 +244,9 @@ pub struct MemberView {
     /// Whether its agent knows [`crate::Settings::max_backlog_ms`]; an older one does not.
     #[serde(default)]
     pub brakes: bool,
+    /// See [`crate::message::Report::knows_stall_tolerance`].
+    #[serde(default)]
+    pub knows_stall_tolerance: bool,
     /// How long its commits wait so that replicas keep up, µs; `None` of other members, and without that setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_delay_us: Option<u64>,

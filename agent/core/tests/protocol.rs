@@ -54,6 +54,8 @@ mod serving_verdict;
 mod shutdown;
 #[path = "protocol/silence.rs"]
 mod silence;
+#[path = "protocol/stalls.rs"]
+mod stalls;
 #[path = "protocol/support.rs"]
 mod support;
 #[path = "protocol/telling.rs"]

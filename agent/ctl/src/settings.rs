@@ -19,17 +19,18 @@ pub(crate) async fn show(client: &Client, output: Output) -> Result<(), Failure>
 pub(crate) async fn set(client: &Client, assignments: &[String], dry_run: bool, output: Output) -> Result<(), Failure> {
     let patch = patch(assignments)?;
     let before: Value = client.get("/config").await?;
-    let path = if dry_run { "/config?dry_run=true" } else { "/config" };
-    let answer = client.change(Method::PATCH, path, &patch).await?;
+    let answer = client.change(Method::PATCH, "/config?dry_run=true", &patch).await?;
     if dry_run {
         return crate::print(output, &answer, || {
             let changes = difference(&before, &answer["settings"]);
             if changes.is_empty() { "nothing would change".to_owned() } else { format!("would change:\n{changes}") }
         });
     }
-    let after: Value = client.get("/config").await?;
-    crate::print(output, &after, || {
-        let changes = difference(&before, &after);
+    client.change(Method::PATCH, "/config", &patch).await?;
+    // The member that answers may not have applied the change yet, so reading the settings again could show the old ones.
+    let after = &answer["settings"];
+    crate::print(output, after, || {
+        let changes = difference(&before, after);
         if changes.is_empty() { "nothing changed".to_owned() } else { changes }
     })
 }
@@ -70,7 +71,8 @@ fn lines(settings: &Value) -> BTreeMap<String, String> {
             other => drop(lines.insert(prefix.to_owned(), other.to_string())),
         }
     }
-    let mut found = BTreeMap::new();
+    // The API omits it while it is 0.
+    let mut found = BTreeMap::from([("stall_tolerance_ms".to_owned(), "0".to_owned())]);
     walk("", settings, &mut found);
     found
 }

@@ -25,6 +25,8 @@ pub struct Route {
     pub awaits_replica: bool,
     /// The primary is not writable because a planned demotion is running. Established sessions stay open.
     pub demoting: bool,
+    /// The quorum is in doubt, and the primary may still resume. Established sessions to it stay open, even with `refuse`.
+    pub may_resume: bool,
     /// `host:port` of the servers that may serve the read-only port.
     pub replicas: Vec<String>,
     /// No confirmation of a majority for a lease: refuse new connections on both ports, cut the existing ones.
@@ -43,7 +45,7 @@ impl Route {
 
     /// Whether established read-write sessions may continue.
     pub(crate) fn keeps_sessions(&self) -> bool {
-        self.writable || self.demoting
+        self.writable || self.demoting || self.may_resume
     }
 
     /// This route after an announcement of the same or a newer token; `None` if the announcement is older. Replicas stay
@@ -61,6 +63,7 @@ impl Route {
             awaits_replica: announce.awaits_replica,
             demoting: announce.demoting,
             replicas: if token == self.token { self.replicas.clone() } else { Vec::new() },
+            may_resume: self.may_resume,
             refuse: self.refuse,
         })
     }

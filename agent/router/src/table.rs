@@ -52,7 +52,7 @@ impl Table {
         // Connections exist only to an address that was writable, or, read-only ones, to the primary as the last resort.
         let primary_stays = route.token == old.token
             && route.primary == old.primary
-            && !route.refuse
+            && (!route.refuse || route.may_resume)
             && (route.keeps_sessions() || !old.keeps_sessions());
         let primary_cut = if primary_stays {
             self.primary_cut.clone()
@@ -97,6 +97,7 @@ mod tests {
             writable,
             awaits_replica: false,
             demoting: false,
+            may_resume: false,
             replicas: vec!["10.0.0.9:5432".to_owned()],
             refuse: false,
         }
@@ -104,6 +105,14 @@ mod tests {
 
     fn at(start: Route) -> Table {
         Table::default().after(start).expect("first route").0
+    }
+
+    #[test]
+    fn sessions_stay_open_without_a_quorum_while_the_primary_may_resume() {
+        let cut_off = |may_resume| Route { refuse: true, may_resume, replicas: Vec::new(), ..route(5, 1, false) };
+        let (waiting, cuts) = at(Route { replicas: Vec::new(), ..route(5, 1, true) }).after(cut_off(true)).expect("taken");
+        assert!(cuts.is_empty() && !waiting.admits(true));
+        assert_eq!(waiting.after(cut_off(false)).expect("taken").1.len(), 1);
     }
 
     #[test]

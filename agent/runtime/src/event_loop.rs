@@ -49,6 +49,8 @@ const LOCAL_MAX: usize = 64;
 const QUEUE: usize = 1024;
 /// Orders and renewals that may wait for their answers.
 const WAITING_MAX: usize = 256;
+/// The loop ticks at least twice in this time while the process runs.
+const OWN_STALL: Duration = pace::REST.saturating_mul(3);
 
 /// The loop's own state.
 pub(crate) struct Runtime {
@@ -84,6 +86,10 @@ pub(crate) struct Runtime {
     leader_view: Option<ClusterView>,
     create_proposed: Option<Clocks>,
     described: Option<Clocks>,
+    /// Since when Raft has run with other timings than the cluster's.
+    raft_timings_differ: Option<Clocks>,
+    /// When the member took its last event.
+    stepped: Clocks,
     published: Option<Epoch>,
     /// How a pod's member leaves; none elsewhere.
     departure: Option<Arc<leaving::Departure>>,
@@ -164,10 +170,17 @@ impl Runtime {
         self.outage.update(&self.member, &self.metrics);
         self.fetch_leader_view();
         self.describe();
+        self.update_raft_timings();
         tokio::time::Instant::now() + pace::REST
     }
 
     pub(crate) fn member_step(&mut self, input: member::Input) {
+        let now = clock::now();
+        let gap = now.at_most_since(std::mem::replace(&mut self.stepped, now));
+        if gap > OWN_STALL {
+            tracing::warn!(ms = gap.as_millis(), "The agent did not run for a while: the host was paused or is overloaded");
+            self.member_step(member::Input::AgentResumed);
+        }
         if self.member.is_end(&input) {
             self.exited.cancel();
             self.exited = CancellationToken::new();
@@ -224,6 +237,7 @@ impl Runtime {
         let draining = up && self.member.is_draining();
         self.shared.draining.send_if_modified(|before| std::mem::replace(before, draining) != draining);
         self.shared.shut_out.store(self.member.shut_out(now), Ordering::Relaxed);
+        self.shared.may_add_voter.store(self.member.may_add_voter(), Ordering::Relaxed);
         self.shared.wrote_last.store(self.member.record().wrote_last, Ordering::Relaxed);
         self.shared.aid.send_replace(self.member.aid());
         self.route(now);

@@ -89,7 +89,7 @@ impl Journal {
             epoch: last.observed_in.unwrap_or_else(|| member.state().epoch),
             direct: last.observed_in.is_some(),
             stalled: member.stalled(),
-            tolerance_ms: member.state().settings.lease_ms,
+            tolerance_ms: u64::try_from(member.state().settings.quorum_timeout().as_millis()).unwrap_or(u64::MAX),
         });
         if let Some(span) = ended.filter(|span| span.to_ms > span.from_ms) {
             self.record(span.to_ms, Event::Writable(span));

@@ -42,6 +42,8 @@ pub(crate) struct Shared {
     pub(crate) serving: AtomicBool,
     /// See [`regent_core::member::Record::wrote_last`].
     pub(crate) wrote_last: AtomicBool,
+    /// See [`regent_core::member::Member::may_add_voter`].
+    pub(crate) may_add_voter: AtomicBool,
     /// See [`regent_core::member::Member::shut_out`].
     pub(crate) shut_out: AtomicUsize,
     /// Whether the data volume answered the last probe in time.

@@ -32,7 +32,7 @@ pub struct Args {
     /// Run the database servers on this port. The default is 5432 or 3306.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1024..))]
     port: Option<u16>,
-    /// Set the primary's lease. A longer one tolerates slower hosts and networks, and delays failover.
+    /// Derive the timings from this lease instead of the default stall tolerance of 5 s.
     #[arg(long, value_name = "MS")]
     lease_ms: Option<u64>,
     /// Accept `regent join` on this port.

@@ -34,6 +34,11 @@ impl Clocks {
         Self { boot_ns: self.boot_ns.saturating_sub(ns), raw_ns: self.raw_ns.saturating_sub(ns) }
     }
 
+    pub(crate) fn later_by(self, by: Duration) -> Self {
+        let ns = u64::try_from(by.as_nanos()).unwrap_or(u64::MAX);
+        Self { boot_ns: self.boot_ns.saturating_add(ns), raw_ns: self.raw_ns.saturating_add(ns) }
+    }
+
     /// Time left until this deadline on the clock that is further; zero when it is over on either.
     pub(crate) fn left(self, now: Self) -> Duration {
         Duration::from_nanos(self.boot_ns.saturating_sub(now.boot_ns).min(self.raw_ns.saturating_sub(now.raw_ns)))

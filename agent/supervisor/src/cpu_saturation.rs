@@ -47,7 +47,7 @@ pub(crate) fn idle_mark(server: Pid) -> Option<u64> {
 /// The state letter and the context switches in a task's `status` file.
 fn activity(status: impl AsRef<Path>) -> Option<(char, u64)> {
     let status = fs::read_to_string(status).ok()?;
-    let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+    let field = |name| proc_fs::field(&status, name);
     let switches = field("voluntary_ctxt_switches:")?.parse().ok()?;
     Some((field("State:")?.chars().next()?, switches))
 }

@@ -5,6 +5,7 @@ mod canary;
 mod children;
 mod jobs;
 mod requests;
+mod suspension;
 
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -18,6 +19,7 @@ use rustix::mm::MlockAllFlags;
 use signal_hook::consts::{SIGCHLD, SIGINT, SIGTERM};
 
 use crate::account::Account;
+use crate::block_device::BlockDevice;
 use crate::clock::to_timespec;
 use crate::control_socket::ControlSocket;
 use crate::error::Error;
@@ -81,6 +83,7 @@ struct Daemon {
     probe: Probe,
     probe_ticket: Option<Ticket>,
     meter: Meter,
+    device: Option<BlockDevice>,
     log: Log,
     server: Option<Server>,
     job: Option<Job>,
@@ -145,6 +148,7 @@ impl Daemon {
         }
         log.say(&format!("listens on {}", setup.options.socket.display()));
         Ok(Self {
+            device: BlockDevice::of(setup.options.parent()),
             setup,
             nonce: draw_nonce()?,
             door,
@@ -219,6 +223,7 @@ impl Daemon {
         self.watch_canary();
         take_signal(&mut self.children);
         self.watch_children();
+        self.confirm_suspension();
         if self.setup.has_outer && is_pipe_broken() {
             self.end("the outer process is dead");
         }
@@ -240,7 +245,8 @@ impl Daemon {
         let server = self.server.as_ref().and_then(|server| server.next_limit(now, BETWEEN_PASSES));
         let job = self.job.as_ref().and_then(|job| job.next_limit(now, BETWEEN_PASSES));
         let shutdown = self.shutdown.map(|_| Duration::from_secs(1));
-        [server, job, shutdown].into_iter().flatten().min()
+        let suspension = self.is_suspending().then_some(BETWEEN_PASSES);
+        [server, job, shutdown, suspension].into_iter().flatten().min()
     }
 
     /// No process of ours runs.

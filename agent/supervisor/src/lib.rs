@@ -6,18 +6,19 @@
 //!
 //!   regent supervise            takes the lock, kills what a dead predecessor left, makes a PID namespace
 //!     └─ regent supervise-inner PID 1 of it: owns the tree, talks to the agent (the outer one where no namespace can be had)
-//!          ├─ thread "switch"   sleeps until the deadline, then kills; shares nothing with the rest that could block
+//!          ├─ thread "switch"   sleeps until the deadline, then fences; shares nothing with the rest that could block
 //!          ├─ threads "files", "probe", "log", "usage"   everything that a hung disk or a full pipe could block
 //!          └─ regent launch     changes root, user and session, then becomes the server or a tool
 //! ```
 //!
-//! Architecture invariants: it starts nothing on its own; after the deadline that it was armed with nothing of the server is
-//! left alive, whatever the agent does; the path from the deadline to the kill allocates nothing and calls no other process.
+//! Architecture invariants: it starts nothing on its own; after the deadline that it was armed with nothing of the server
+//! runs, whatever the agent does; the path from the deadline to the kill allocates nothing and calls no other process.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod account;
 pub mod binlog;
+mod block_device;
 mod clock;
 mod confine;
 mod control_socket;

@@ -43,6 +43,11 @@ pub(crate) fn path(pid: Pid, file: &str) -> PathBuf {
     PathBuf::from(format!("/proc/{}/{file}", pid.as_raw_nonzero()))
 }
 
+/// A value in the text of a `status` file.
+pub(crate) fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
+    status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
+}
+
 /// Whether the numbers in `/proc` are those that system calls of this process use: not so in a PID namespace that may not
 /// mount its own.
 pub(crate) fn is_ours() -> bool {

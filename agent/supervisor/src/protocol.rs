@@ -10,7 +10,7 @@ mod start;
 
 use serde::{Deserialize, Serialize};
 
-pub use ask::{Ask, StopMode};
+pub use ask::{Ask, Expiry, StopMode};
 pub use done::{Done, Exited, Hello, Refusal, RefusalKind, Usage};
 pub use job::{Home, Job, Tool};
 pub use start::{FileContent, Mend, Replaced, Start};

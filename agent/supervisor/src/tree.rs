@@ -27,6 +27,8 @@ pub(crate) enum Reach {
 pub(crate) enum Reaped {
     /// This one has ended and is gone now.
     Child(Pid, WaitStatus),
+    /// A stopped child has received SIGCONT.
+    Continued,
     /// Children are left, none has ended.
     Alive,
     /// No child is left: the tree is empty.
@@ -66,6 +68,14 @@ impl Reach {
     }
 }
 
+/// Signals every other process of the PID namespace in one atomic call. Does nothing unless the supervisor is its PID 1.
+pub(crate) fn signal_namespace(signal: Signal) {
+    if rustix::process::getpid().is_init() {
+        // It fails only if there is no other process.
+        let _ = rustix::process::kill_process_group(Pid::INIT, signal);
+    }
+}
+
 /// SIGKILL for a tool beside a running server: its process group, and those that left the group but carry its mark in their
 /// environment. Returns whether somebody was left to kill.
 pub(crate) fn kill_marked(group: Pid, mark: &str) -> bool {
@@ -92,7 +102,8 @@ pub(crate) fn kill_seen(seen: proc_fs::ObservedProcess) -> bool {
 /// Takes one child that has ended.
 pub(crate) fn reap() -> Reaped {
     loop {
-        match rustix::process::wait(WaitOptions::NOHANG) {
+        match rustix::process::wait(WaitOptions::NOHANG | WaitOptions::CONTINUED) {
+            Ok(Some((_, status))) if status.continued() => return Reaped::Continued,
             Ok(Some((pid, status))) => return Reaped::Child(pid, status),
             Err(Errno::CHILD) => return Reaped::Empty,
             Err(Errno::INTR) => {}

@@ -10,7 +10,7 @@ use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use regent_supervisor::protocol::{Ask, Done, Event, FileContent, Start, StopMode};
+use regent_supervisor::protocol::{Ask, Done, Event, Expiry, FileContent, Start, StopMode};
 use regent_testkit::assert_in_time;
 use support::{Agent, BUDGET_MS, DEADLINE, STUBBORN, World, both, wait_for};
 
@@ -155,7 +155,8 @@ fn a_foreign_nonce_an_older_epoch_and_a_past_deadline_are_refused() {
     let (boot_ns, raw_ns) = regent_supervisor::now_ns();
     let nonce = agent.hello.nonce ^ 1;
     let ahead = 60_000_000_000;
-    let arm = Ask::Arm { nonce, epoch: 7, boot_ns: boot_ns + ahead, raw_ns: raw_ns + ahead, kill_budget_ms: 1 };
+    let arm =
+        Ask::Arm { nonce, epoch: 7, boot_ns: boot_ns + ahead, raw_ns: raw_ns + ahead, kill_budget_ms: 1, expiry: Expiry::Kill };
     assert!(agent.ask(arm).unwrap_err().contains("nonce"));
     assert!(agent.ask(Ask::Disarm { epoch: 4 }).is_err());
     assert_eq!(world.agent().hello.newest_epoch, 5);
@@ -302,8 +303,9 @@ fn threads_that_stand_in_line_for_the_processors_are_a_crowd_and_those_that_slee
         agent.start();
         agent.wait_for_line(&world, "ready");
         wait_for(work, || {
-            let Ok(Done::Crowd { is_there: seen, idle_mark }) = agent.ask(Ask::Crowd) else { return false };
-            let is_stalled = idle_mark.is_some() && agent.ask(Ask::Crowd) == Ok(Done::Crowd { is_there: seen, idle_mark });
+            let Ok(Done::Crowd { is_there: seen, idle_mark, .. }) = agent.ask(Ask::Crowd) else { return false };
+            let is_stalled = idle_mark.is_some()
+                && matches!(agent.ask(Ask::Crowd), Ok(Done::Crowd { idle_mark: again, .. }) if again == idle_mark);
             (seen, is_stalled) == (is_there, !is_there)
         });
         assert!(matches!(agent.ask(Ask::Kill), Ok(Done::Stopped(Some(_)))));

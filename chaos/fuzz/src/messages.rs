@@ -26,7 +26,7 @@ pub(crate) fn supervisor_seeds() -> Vec<Vec<u8>> {
     let start = Start { args: vec!["-c".to_owned(), "port=1".to_owned()], ..Start::default() };
     let asks = [
         Ask::Start(start),
-        Ask::Arm { nonce: 1, epoch: 2, boot_ns: 3, raw_ns: 4, kill_budget_ms: 5 },
+        Ask::Arm { nonce: 1, epoch: 2, boot_ns: 3, raw_ns: 4, kill_budget_ms: 5, expiry: Default::default() },
         Ask::PassTimelines { next: 7, archive: true, withdraw: vec!["00000003.history".to_owned()] },
         Ask::Run(Job::FindScripts { folder: None }),
     ];

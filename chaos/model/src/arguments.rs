@@ -19,6 +19,7 @@ counter-example, or too many states; 2: wrong arguments.
   --requests N           requests for a lease under way                        lease
   --without NAME         switch a safeguard off (again for more), in its bounds unless bounds follow
   --shorten              a person may shorten the lease                        lease
+  --sole-voter           the cluster starts with one voter and grows           lease
   --memory               replicas acknowledge from memory, machines lose it    data
   --visible              judge by what clients can see only                    data
   --states N             give up after so many states (default 100 million)
@@ -69,6 +70,7 @@ pub fn parse(words: impl Iterator<Item = String>) -> Result<Arguments, String> {
     while let Some(word) = words.next() {
         match word.as_str() {
             "--shorten" => arguments.bounds.shorten = true,
+            "--sole-voter" => arguments.bounds.sole_voter = true,
             "--memory" => arguments.bounds.memory = true,
             "--visible" => arguments.bounds.visible = true,
             "--progress" => arguments.progress = true,

@@ -55,13 +55,19 @@ pub enum Control {
     ReachableMembersIgnored,
     /// A member that continues alone uses the next epoch that it knows.
     EpochsNotSkipped,
+    /// The supervisor does not verify a suspension, and the server stops late.
+    SuspensionNotVerified,
+    /// A server that reaches the suspension limit is resumed instead of killed.
+    ResumedWithoutLease,
+    /// Every primary is exempt from fencing, as if it were the sole voter.
+    ExemptBesideOtherVoters,
 }
 
 // === impl Control ===
 
 impl Control {
     /// Those that must be found within the seeds of a test.
-    pub const FOUND: [Self; 24] = [
+    pub const FOUND: [Self; 27] = [
         Self::AcknowledgesOutsideTheSet,
         Self::RecordForgotten,
         Self::ReconnectsByItself,
@@ -86,6 +92,9 @@ impl Control {
         Self::UpgradeOfAStaleCopy,
         Self::ReachableMembersIgnored,
         Self::EpochsNotSkipped,
+        Self::SuspensionNotVerified,
+        Self::ResumedWithoutLease,
+        Self::ExemptBesideOtherVoters,
     ];
 
     /// Whether only the lease is without it: a cluster that waits for nobody's acknowledgement shows it soonest.
@@ -99,6 +108,9 @@ impl Control {
                 | Self::QuorumSkipped
                 | Self::SwitchDoesNotFire
                 | Self::EndToldEarly
+                | Self::SuspensionNotVerified
+                | Self::ResumedWithoutLease
+                | Self::ExemptBesideOtherVoters
         )
     }
 }

@@ -10,7 +10,7 @@ pub struct Coverage {
 }
 
 /// What must have happened at least once in a set of runs.
-pub const WANTED: [&str; 22] = [
+pub const WANTED: [&str; 24] = [
     "failovers",
     "failovers by quorum fence",
     "failovers after the lease",
@@ -26,6 +26,8 @@ pub const WANTED: [&str; 22] = [
     "undecided appointments that died",
     "new coordinators",
     "switch fired",
+    "servers suspended",
+    "servers resumed",
     "servers adopted",
     "appointments refused",
     "starts that let nobody in",

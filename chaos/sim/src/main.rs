@@ -32,6 +32,9 @@ struct Arguments {
     /// Run an operator's procedure during the faults.
     #[arg(long)]
     maintenance: Option<Maintenance>,
+    /// Inject only stalls that a cluster with default timings must ride through.
+    #[arg(long)]
+    stalls: bool,
     /// Switch a safeguard off.
     #[arg(long)]
     control: Option<Control>,
@@ -44,7 +47,7 @@ fn parse_seeds(text: &str) -> anyhow::Result<RangeInclusive<u64>> {
 }
 
 fn options(arguments: &Arguments, seed: u64) -> Options {
-    let mut options = Options::of(seed);
+    let mut options = if arguments.stalls { Options::of_stalls(seed) } else { Options::of(seed) };
     if let Some(members) = arguments.members {
         (options.databases, options.witness) = (members, members == 2);
     }

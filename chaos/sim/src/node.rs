@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use regent_core::coordinator::Coordinator;
-use regent_core::member::{Member, Record};
+use regent_core::member::{Fence, Member, Record};
 use regent_core::message::FrozenAnswer;
 use regent_core::{Ballot, Deadline, Epoch, Nonce};
 
@@ -104,6 +104,8 @@ pub struct Supervisor {
     pub newest: Epoch,
     /// The newest epoch that it fired for.
     pub fired: Epoch,
+    /// What it does at the deadline.
+    pub fence: Fence,
 }
 
 // === impl Node ===

@@ -1,7 +1,7 @@
 //! What a run is made of.
 
 use regent_core::EngineKind;
-use regent_core::settings::Durability;
+use regent_core::settings::{DEFAULT_STALL_TOLERANCE_MS, Durability};
 
 use crate::clock::{MS, Micros};
 use crate::control::Control;
@@ -32,6 +32,12 @@ pub struct Options {
     pub durability: Durability,
     /// Replicas acknowledge what only their machine's memory has, and machines lose that.
     pub memory: bool,
+    /// `stall_tolerance_ms` of the cluster.
+    pub stall_tolerance_ms: u64,
+    /// The supervisors are of a release that cannot suspend a server.
+    pub old_supervisors: bool,
+    /// The only faults are stalls that the cluster must ride through.
+    pub stalls_only: bool,
     /// How long faults happen.
     pub faults: Micros,
     /// How long the cluster may take to be well again afterwards.
@@ -69,6 +75,9 @@ impl Options {
             engine,
             durability,
             memory: (seed / 10) % 3 == 2,
+            stall_tolerance_ms: if seed % 7 < 3 { 1000 } else { 0 },
+            old_supervisors: seed.is_multiple_of(11),
+            stalls_only: false,
             faults: 15_000 * MS,
             patience: 60_000 * MS,
             maintenance: None,
@@ -79,10 +88,24 @@ impl Options {
 }
 
 impl Options {
+    /// A run with default timings whose faults all end by themselves.
+    #[must_use]
+    pub fn of_stalls(seed: u64) -> Self {
+        Self {
+            stalls_only: true,
+            stall_tolerance_ms: DEFAULT_STALL_TOLERANCE_MS,
+            old_supervisors: false,
+            faults: 70_000 * MS,
+            ..Self::of(seed)
+        }
+    }
+
     /// The same with a safeguard off, in a cluster that relies on it.
     #[must_use]
     pub fn without(mut self, control: Control) -> Self {
         self.control = Some(control);
+        // The shortest timings give the most failovers.
+        self.stall_tolerance_ms = 0;
         self.memory |= control == Control::MemoryNotMissed;
         self.maintenance = match control {
             Control::SwapNotRecorded | Control::TicketForgotten => Some(Maintenance::Restore),

@@ -73,6 +73,8 @@ pub struct Process {
     pub open: bool,
     /// Does nothing until then.
     pub hung_until: Micros,
+    /// Stopped by its supervisor.
+    pub suspended: bool,
 }
 
 /// A commit that waits.
@@ -129,6 +131,14 @@ pub struct Server {
     pub process: Option<Process>,
 }
 
+// === impl Process ===
+
+impl Process {
+    pub(crate) fn runs(&self, now: Micros) -> bool {
+        self.hung_until <= now && !self.suspended
+    }
+}
+
 // === impl Server ===
 
 impl Server {
@@ -161,7 +171,7 @@ impl Server {
     /// Whether it runs, is not hung and lets the agent in.
     #[must_use]
     pub fn answers(&self, now: Micros) -> bool {
-        !self.data.closed && self.process.as_ref().is_some_and(|process| process.hung_until <= now)
+        !self.data.closed && self.process.as_ref().is_some_and(|process| process.runs(now))
     }
 
     /// Executes a write of its own.

@@ -10,7 +10,9 @@ mod operations;
 mod probes;
 mod quorum_loss;
 mod restores;
+mod stalls;
 mod streams;
+mod suspension;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -213,7 +215,7 @@ impl World {
         let mut able = Vec::new();
         for (index, node) in self.nodes.iter().enumerate() {
             let Some(process) = &node.server.process else { continue };
-            let Some(epoch) = process.writable.filter(|_| process.hung_until <= self.now) else { continue };
+            let Some(epoch) = process.writable.filter(|_| process.runs(self.now)) else { continue };
             let in_reach = process.attached.iter().filter(|(replica, attached)| {
                 let receiver = self.nodes[**replica].server.process.as_ref().and_then(|process| process.receiver.as_ref());
                 attached.acknowledges && receiver.is_some_and(|receiver| receiver.connection == Some(attached.connection))

@@ -52,4 +52,7 @@ controls! {
     an_upgrade_of_a_stale_copy_loses_writes: UpgradeOfAStaleCopy => "no_acked_loss";
     continuing_alone_beside_a_live_member_is_found: ReachableMembersIgnored => "one_writer" | "fenced_before_promote" | "no_acked_loss";
     continuing_alone_in_the_next_epoch_reuses_one: EpochsNotSkipped => "epochs_grow";
+    a_suspension_that_is_not_verified_is_found: SuspensionNotVerified => "one_writer";
+    a_server_that_resumes_without_a_lease_is_found: ResumedWithoutLease => "one_writer";
+    an_exemption_beside_other_voters_is_found: ExemptBesideOtherVoters => "one_writer";
 }

@@ -92,3 +92,21 @@ fn restores_upgrades_and_quorum_loss_break_no_invariant() {
         assert!(wanted.iter().all(|what| coverage.count(what) > 0), "{maintenance:?}:\n{coverage}");
     }
 }
+
+fn servers_ended_by_stalls(seed: u64, stall_tolerance_ms: u64, old_supervisors: bool) -> u64 {
+    let report = run(Options { stall_tolerance_ms, old_supervisors, ..Options::of_stalls(seed) });
+    assert_eq!(report.violation, None, "seed {seed}");
+    report.coverage.count("servers ended")
+}
+
+#[test]
+fn stalls_within_the_tolerance_and_shared_stalls_end_no_server() {
+    let failed: Vec<u64> = (1..=100).filter(|seed| servers_ended_by_stalls(*seed, 5000, false) > 0).collect();
+    assert!(failed.is_empty(), "regent-sim --stalls --trace --seed {failed:?}");
+}
+
+#[test]
+fn the_same_stalls_end_servers_without_the_tolerance_or_without_suspension() {
+    assert!((1..=20).any(|seed| servers_ended_by_stalls(seed, 0, false) > 0));
+    assert!((1..=20).any(|seed| servers_ended_by_stalls(seed, 5000, true) > 0));
+}

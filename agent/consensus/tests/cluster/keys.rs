@@ -48,7 +48,15 @@ async fn a_removed_members_certificate_opens_nothing_and_takes_nobody_in() {
     assert!(!cluster.member(1).state().borrow().state.paused);
     let Err(copy) = member.fetch_donation(MemberId(1), SOON).await else { panic!("a copy was given") };
     assert!(copy.to_string().contains("m4 was removed"), "{copy}");
-    let join = Join { directory: 7, id: Some(four), info, engine: EngineKind::Postgres, reads_all_settings: true, brakes: true };
+    let join = Join {
+        directory: 7,
+        id: Some(four),
+        info,
+        engine: EngineKind::Postgres,
+        reads_all_settings: true,
+        brakes: true,
+        knows_stall_tolerance: true,
+    };
     let ask = async |join: Join| member.call(MemberId(1), PeerRequest::Join(Box::new(join)), SOON).await.unwrap();
     // Its own question reaches the agent, which says that the id is spent.
     assert_eq!(ask(join.clone()).await, PeerReply::Done);

@@ -164,6 +164,7 @@ async fn a_newcomer_may_ask_to_be_taken_in_and_nothing_else() {
         engine: EngineKind::Postgres,
         reads_all_settings: true,
         brakes: true,
+        knows_stall_tolerance: true,
     };
     let address = cluster.address(1).to_string();
     let replies = ask(&newcomer, &address, &PeerRequest::Join(Box::new(join)), SOON).await.unwrap();

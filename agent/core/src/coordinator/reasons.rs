@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use super::{Coordinator, Seen};
+use super::Coordinator;
 use crate::Reason;
-use crate::ids::{Epoch, MemberId};
-use crate::message::{Notice, NoticeKind, Role};
+use crate::message::{Notice, NoticeKind};
 use crate::state::{AppointReason, Phase};
 use crate::time::Clocks;
 
@@ -78,47 +77,5 @@ impl Coordinator {
             return late.then(|| (AppointReason::NotServing, format!("{} did not become writable in time", primary.member)));
         }
         self.silent(now, primary.member, primary.epoch)
-    }
-
-    /// Missed renewals, unless replicas still hear the primary, for a bounded time.
-    fn silent(&mut self, now: Clocks, member: MemberId, epoch: Epoch) -> Option<(AppointReason, String)> {
-        let settings = &self.state.settings;
-        let last = self.renewed.filter(|(of, _)| *of == epoch).map_or(self.elected_at, |(_, at)| at);
-        let silence = now.at_least_since(last);
-        let patience = match (last == self.elected_at, self.is_deserted(now, member, epoch)) {
-            // Everybody renews at once when a new leader is known.
-            (true, true) => settings.renew_interval(),
-            (true, false) => settings.silence() * 2,
-            (false, true) => settings.silence_of_deserted(),
-            (false, false) => settings.silence(),
-        };
-        if silence <= patience || self.reads.values().any(|read| read.epoch == epoch) {
-            return None;
-        }
-        let heard_within = u64::try_from((settings.renew_interval() * 2).as_millis()).unwrap_or(u64::MAX);
-        let heard = self.seen.iter().filter(|(id, seen)| **id != member && self.is_fresh(now, seen)).any(|(_, seen)| {
-            seen.report.receiver.is_some_and(|receiver| receiver.connected && receiver.silent_ms < heard_within)
-        });
-        let bound = patience + Duration::from_millis(settings.failover.corroboration_ms);
-        if heard && silence < bound {
-            self.status = format!(
-                "{member} has been unreachable for {} ms, but replicas still receive from its server",
-                silence.as_millis()
-            );
-            return None;
-        }
-        Some((AppointReason::Silent, format!("{member} was unreachable for {} ms", silence.as_millis())))
-    }
-
-    /// Whether the replicas that follow this primary have lost their connections to its server, all that are heard. Processes
-    /// that die close them; a machine or a network that is gone leaves them open.
-    fn is_deserted(&self, now: Clocks, primary: MemberId, epoch: Epoch) -> bool {
-        let follows = |(id, seen): &(&MemberId, &Seen)| {
-            let report = &seen.report;
-            let replica = **id != primary && report.role == Role::Replica && !report.wants_reclone;
-            replica && report.epoch == epoch && self.is_fresh(now, seen)
-        };
-        let mut receivers = self.seen.iter().filter(follows).filter_map(|(_, seen)| seen.report.receiver).peekable();
-        receivers.peek().is_some() && receivers.all(|receiver| !receiver.connected)
     }
 }

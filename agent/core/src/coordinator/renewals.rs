@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::{Coordinator, Output, PendingRead, Seen};
+use crate::compat::BEING_REPLACED;
 use crate::ids::{Epoch, MemberId};
-use crate::message::{PeerSummary, Renew, RenewReply, Report};
+use crate::message::{PeerSummary, Renew, RenewReply, Report, ServerStatus};
 use crate::position::Position;
 use crate::state::{AppointReason, Command as Proposal, SyncMode};
 use crate::time::Clocks;
@@ -27,6 +28,7 @@ impl Coordinator {
         self.note_growth(now, from, &report);
         self.note_held(now, from, &report);
         self.note_loss(from, &report);
+        self.note_signs_of_life(now, from, lease_for, &report);
         let is_late = |report: &Report| report.lag_ms.is_some_and(|lag| Duration::from_millis(lag) > LATE);
         let late = is_late(&report) && self.seen.get(&from).is_some_and(|before| is_late(&before.report));
         self.seen.insert(from, Seen { at: now, nonce, report, late });
@@ -109,7 +111,7 @@ impl Coordinator {
         self.renewed = Some((epoch, now));
         let lease_ms = self.state.settings.lease_ms;
         let peers = self.summaries(now, from);
-        self.reply(token, RenewReply::Granted { request, epoch, lease_ms, peers });
+        self.reply(token, RenewReply::Granted { request, epoch, lease_ms, peers, sole_voter: self.state.members.len() == 1 });
     }
 
     pub(super) fn may_grant(&self, now: Clocks, from: MemberId, epoch: Epoch, nonce: crate::ids::Nonce) -> Result<(), String> {
@@ -120,7 +122,7 @@ impl Coordinator {
             return Err(format!("{from} has stepped down in {epoch}"));
         }
         if self.replacement.as_ref().is_some_and(|replacement| replacement.denies(from)) {
-            return Err("a change of primary is in progress".to_owned());
+            return Err(BEING_REPLACED.to_owned());
         }
         if !self.grantor.may_grant(epoch, nonce, now) {
             return Err("the lease of another supervisor has not expired".to_owned());
@@ -157,6 +159,7 @@ impl Coordinator {
             unapplied: seen.report.unapplied,
             receives: seen.report.receiver.is_some_and(|receiver| receiver.connected && receiver.receives),
             memory: seen.report.memory,
+            stalled: seen.report.disk_stalled || seen.report.server == ServerStatus::Unhealthy,
             wrong: self.wrong_table(*member).is_some(),
         };
         self.seen.iter().filter(|(member, _)| **member != but).map(summary).collect()

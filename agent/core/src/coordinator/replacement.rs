@@ -130,6 +130,8 @@ impl Coordinator {
             Phase::Vacated { position, .. } if primary.member.is_outside() && !forced => position.clone(),
             _ => None,
         };
+        // The server of a primary that was declared lost may run without its agent until its lease expires.
+        let recorded = matches!(primary.phase, Phase::Vacated { .. }) && !self.state.is_given_up(primary.member);
         let planned = planned && reach.is_none();
         let replacement = Replacement {
             reason,
@@ -143,7 +145,7 @@ impl Coordinator {
             began: now,
             stage: if planned { Stage::Demoting } else { Stage::Freezing },
             end_proposed: false,
-            vacated: ended || reported || matches!(primary.phase, Phase::Vacated { .. }),
+            vacated: ended || reported || recorded,
             reach,
             answers: BTreeMap::new(),
             refused: BTreeMap::new(),

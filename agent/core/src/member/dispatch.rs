@@ -1,7 +1,5 @@
 //! Dispatches each input to its handler.
 
-use std::time::Duration;
-
 use super::{Input, Member, Server};
 use crate::message::NoticeKind;
 use crate::time::Clocks;
@@ -24,6 +22,7 @@ impl Member {
         match input {
             Input::Tick => {}
             Input::State(state) => self.take_state(state),
+            Input::Switch { can_suspend, suspended, exempt } => self.fencing.learn(can_suspend, suspended, exempt),
             Input::SupervisorUp { nonce, running, armed, empty } => self.supervisor_up(now, nonce, running, armed, empty),
             Input::SupervisorDown => self.supervisor_down(),
             Input::Dying => self.dying(NoticeKind::Exited { reason: "the server is exiting".to_owned() }),
@@ -39,8 +38,10 @@ impl Member {
                 self.renew_with_status(now);
             }
             Input::Probed { kind, took, error } => self.probed(now, kind, took, error),
-            Input::Crowded => self.health.crowded(now, Duration::from_millis(self.state.settings.health_budget_ms)),
+            Input::Crowded => self.health.crowded(now, self.health_budget()),
             Input::Stalled => self.health.stalled(now),
+            Input::DiskProbed { stalled } => self.disk_probed(stalled),
+            Input::AgentResumed => self.restart_timers(now),
             Input::Attached(replicas) => self.sync.attached(now, replicas),
             Input::Persisted { seq } => {
                 self.persisted = self.persisted.max(seq);

@@ -17,6 +17,15 @@ pub enum Input {
     Tick,
     /// A newer state was applied.
     State(Arc<ClusterState>),
+    /// The state of the supervisor's dead-man's switch. It precedes [`Input::SupervisorUp`].
+    Switch {
+        /// The supervisor can suspend the server instead of killing it.
+        can_suspend: bool,
+        /// The server is suspended.
+        suspended: bool,
+        /// The switch ignores its deadline: see [`super::Fence::Never`].
+        exempt: bool,
+    },
     /// The supervisor is connected.
     SupervisorUp {
         /// Its incarnation.
@@ -86,10 +95,17 @@ pub enum Input {
         /// The error in words, if it failed.
         error: Option<String>,
     },
-    /// The server's threads stand in line for the processors, and its disk works: probes that are late say little.
+    /// The server is overloaded: its threads wait for a CPU, or for a disk that still completes writes.
     Crowded,
     /// No thread of the server has run for a while: it is stopped, not overloaded.
     Stalled,
+    /// A probe of the data volume ended.
+    DiskProbed {
+        /// It did not complete in time.
+        stalled: bool,
+    },
+    /// The agent itself did not run for a while, so its timers say nothing about the server or the replicas.
+    AgentResumed,
     /// The receiver is to be set up anew, for its password has changed.
     FollowAnew,
     /// The replicas that are attached to the serving server.
@@ -164,6 +180,11 @@ pub enum Output {
         epoch: Epoch,
         /// Until when.
         deadline: Deadline,
+    },
+    /// Suspend the server now. The next [`Output::Arm`] resumes it.
+    Suspend {
+        /// For which epoch.
+        epoch: Epoch,
     },
     /// Disarm the switch: the server is fenced.
     Disarm {

@@ -29,13 +29,24 @@ pub struct Health {
     crowded: Option<(Clocks, Duration)>,
     /// When the server was last seen to make no progress.
     stalled: Option<Clocks>,
+    /// The furthest position that the server is known to have reached.
+    furthest: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
 struct Failing {
     /// When the first of the failures since the last success was told, and how long that probe had tried.
     since: (Clocks, Duration),
+    /// How long the last attempt took.
+    took: Duration,
     error: String,
+}
+
+impl Failing {
+    /// A refusal comes at once. The server's own timeouts can end a probe somewhat before its deadline.
+    fn timed_out(&self, probe_timeout: Duration) -> bool {
+        self.took >= probe_timeout / 2
+    }
 }
 
 // === impl Health ===
@@ -81,9 +92,30 @@ impl Health {
             None => drop(self.failing.remove(&kind)),
             Some(error) => {
                 let first = self.failing.get(&kind).map_or((now, took), |results| results.since);
-                self.failing.insert(kind, Failing { since: first, error });
+                self.failing.insert(kind, Failing { since: first, took, error });
             }
         }
+    }
+
+    pub(super) fn has_advanced(&mut self, position: u64) -> bool {
+        let before = self.furthest;
+        self.furthest = before.max(Some(position));
+        before.is_some_and(|before| position > before)
+    }
+
+    /// The server has made progress, so the probes that timed out get their whole budget again.
+    pub(super) fn forgive_timeouts(&mut self, now: Clocks, probe_timeout: Duration) {
+        // A server that is quick at everything else and accepts no connection is not slow.
+        if self.crowd_patience(now).is_none() && self.failing.keys().eq([&ProbeKind::Connect]) {
+            return;
+        }
+        for failing in self.failing.values_mut().filter(|failing| failing.timed_out(probe_timeout)) {
+            failing.since = (now, Duration::ZERO);
+        }
+    }
+
+    pub(super) fn only_times_out(&self, probe_timeout: Duration) -> bool {
+        self.failing.values().all(|failing| failing.timed_out(probe_timeout))
     }
 
     /// A probe that has failed for longer than `budget`, again and again, with its last error. One that was late once, because a

@@ -1,8 +1,9 @@
-//! The holder's side of the lease: renew, arm, fence in time.
+//! The holder's side of the lease: renew it, and arm the dead-man's switch.
 
 use std::time::Duration;
 
-use super::{Goal, Member, Op, Output, Server, What};
+use super::{Goal, Member, Output, Server, What};
+use crate::compat::BEING_REPLACED;
 use crate::ids::Epoch;
 use crate::message::{Renew, RenewReply};
 use crate::time::{Clocks, Deadline};
@@ -22,16 +23,17 @@ impl Member {
         appointed.filter(|epoch| *epoch > self.record.vacated && *epoch >= self.state.epoch)
     }
 
-    /// Sends a report at each renew interval, and at once after an appointment. A lease is asked only while the server is
-    /// healthy, and only from a supervisor that is there to enforce it.
+    /// Sends a report at each renew interval, and at once after an appointment. A lease is asked only while a supervisor
+    /// is there to enforce it.
     pub(super) fn renew(&mut self, now: Clocks) {
         let interval = self.holder.scaled(self.state.settings.renew_interval(), self.state.settings.lease());
+        // After a stall, a failover may be close.
+        let interval = if self.is_serving() && self.misses_renewals(now) { interval / 2 } else { interval };
         if self.last_renew.is_some_and(|last| now.at_most_since(last) < interval) {
             return;
         }
         self.last_renew = Some(now);
-        let healthy = self.state.paused || self.health.overdue(now, self.state.health_patience(self.age(now))).is_none();
-        let lease_for = self.lease_wanted().filter(|_| healthy && self.supervisor.is_some());
+        let lease_for = self.lease_wanted().filter(|_| self.supervisor.is_some());
         let request = self.holder.request(now);
         let renew = Renew {
             from: self.config.id,
@@ -56,8 +58,11 @@ impl Member {
     pub(super) fn renewed(&mut self, now: Clocks, reply: RenewReply) {
         self.answered = Some(now);
         match reply {
-            RenewReply::Granted { request, epoch, lease_ms, peers } => {
-                self.take_grant(now, request, epoch, lease_ms);
+            RenewReply::Granted { request, epoch, lease_ms, peers, sole_voter } => {
+                self.take_grant(now, request, epoch, lease_ms, sole_voter);
+                // Replicas show the progress of a server that is too busy to report it.
+                let received = peers.iter().filter(|peer| peer.followed == epoch).filter_map(|peer| peer.position.as_ref());
+                received.for_each(|position| self.note_position(now, position));
                 self.sync.peers(now, peers, &self.state.settings);
                 self.watch_backlog(now);
             }
@@ -71,17 +76,19 @@ impl Member {
                     self.await_successor(now);
                 }
             }
+            RenewReply::Denied { reason, .. } if reason == BEING_REPLACED => self.fencing.denied(now),
             RenewReply::Denied { .. } => {}
         }
     }
 
     /// Takes a grant, and arms the switch with it *before* anything that could make the server writable.
-    pub(super) fn take_grant(&mut self, now: Clocks, request: u64, epoch: Epoch, lease_ms: u64) {
+    pub(super) fn take_grant(&mut self, now: Clocks, request: u64, epoch: Epoch, lease_ms: u64, sole_voter: bool) {
         if self.lease_wanted() != Some(epoch) {
             return;
         }
         let Some(deadline) = self.holder.granted(request, epoch, Duration::from_millis(lease_ms)) else { return };
         if !deadline.over_for_holder(now) {
+            self.fencing.granted(now, deadline, sole_voter && self.state.members.len() == 1);
             self.out.push_back(Output::Arm { epoch, deadline });
         }
     }
@@ -93,38 +100,16 @@ impl Member {
         if ok {
             let later = self.armed.filter(|(armed, _)| *armed == epoch).map_or(deadline, |(_, old)| old.later(deadline));
             self.armed = Some((epoch, later));
+            self.fencing.armed(deadline);
         } else if self.live_epoch() != Some(epoch) {
             // Not writable yet, and nobody would stop it: give the appointment back.
             self.vacate(epoch, "the supervisor refused the deadline", None, None);
         }
     }
 
-    /// Fences inside the lease: softly once only the stop budget is left, hard when even that is over.
-    pub(super) fn watch_lease(&mut self, now: Clocks) {
-        let Some(epoch) = self.live_epoch() else {
-            self.give_back(now);
-            return;
-        };
-        if self.lease_fits(epoch, now) {
-            return;
-        }
-        let settings = &self.state.settings;
-        let left = self.holder.left(epoch, now);
-        let serving = self.server == Server::Up(What::Serving(epoch));
-        match self.op.as_ref().map(|running| &running.op) {
-            Some(Op::SoftFence) if left > Duration::from_millis(settings.kill_budget_ms) => {}
-            None if serving && left > Duration::from_millis(settings.kill_budget_ms) => {
-                self.announce(epoch, false);
-                self.trouble = "fencing itself: the lease could not be renewed".to_owned();
-                self.start_op(now, Op::SoftFence);
-            }
-            _ => self.doom("the lease expired"),
-        }
-    }
-
     /// An appointment that gets no lease in time is given back: the coordinator may be replacing it already, and would wait for
     /// its end for ever.
-    fn give_back(&mut self, now: Clocks) {
+    pub(super) fn give_back(&mut self, now: Clocks) {
         let Goal::Serve { epoch, .. } = self.goal else { return };
         let patience = Duration::from_millis(self.state.settings.failover.serving_timeout_ms);
         // A doomed server may be writable until its end is told: that end vacates the epoch, nothing earlier.

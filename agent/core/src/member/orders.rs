@@ -225,7 +225,7 @@ impl Member {
         self.publish_marks = BTreeMap::from([("promote".to_owned(), commit_ms)]);
         self.last_renew = None;
         if let Some((request, lease_ms)) = grant {
-            self.take_grant(now, request, epoch, lease_ms);
+            self.take_grant(now, request, epoch, lease_ms, false);
         }
     }
 

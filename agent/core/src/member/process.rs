@@ -31,6 +31,7 @@ impl Member {
         if !running {
             // Its agent has died with it, or before it: what it wrote last is as open as if we had seen its end.
             let wrote = unfinished.is_some_and(|(epoch, _)| self.record.promoted == Some(epoch));
+            self.armed = self.armed.or(armed);
             self.exited(now, "the server was found stopped");
             self.server = Server::Down { empty };
             let successor_by = wrote.then(|| now.plus(SUCCESSOR));
@@ -95,6 +96,7 @@ impl Member {
         self.serving_since = Some(now);
         self.started_at = Some(now);
         self.health.reset();
+        self.fencing.adopted(now);
         self.sync.adopted();
         self.announce(epoch, true);
     }

@@ -1,6 +1,7 @@
 //! Builds the member's status report.
 
 use super::{Goal, Member, Server, What};
+use crate::Reason;
 use crate::ids::Epoch;
 use crate::message::{Report, Role};
 use crate::position::Position;
@@ -67,6 +68,9 @@ impl Member {
             hands_over: true,
             upgrades: true,
             brakes: true,
+            knows_stall_tolerance: true,
+            disk_stalled: self.stalls.disk && running,
+            stream_closed: self.stream_closed,
             last_writable: self.last_writable(now),
             leaving: self.reports_leaving(),
             supports_stop: true,
@@ -107,6 +111,9 @@ impl Member {
         if self.supervisor.is_none() && !self.config.witness {
             words.push("the supervisor does not answer".to_owned());
         }
+        if self.is_suspended() {
+            words.push(Reason::ServerSuspended.tag("the server is suspended until a majority renews its lease"));
+        }
         if !self.trouble.is_empty() {
             words.push(self.trouble.clone());
         }
@@ -140,8 +147,8 @@ impl Member {
 
     /// The server has applied all that it received, and lacks nothing of what its primary held a moment ago.
     pub(super) fn note_applied(&mut self, now: Clocks, facts: &super::ServerFacts) {
-        let lease = self.state.settings.lease();
-        let held = self.primary_held.as_ref().filter(|(at, _)| now.at_most_since(*at) < lease);
+        let age_max = self.state.settings.quorum_timeout();
+        let held = self.primary_held.as_ref().filter(|(at, _)| now.at_most_since(*at) < age_max);
         if !facts.streams() {
             self.applied_at = None;
         } else if facts.lag_ms == 0 && held.is_some_and(|(_, held)| facts.position.contains(held)) {
@@ -169,15 +176,15 @@ impl Member {
         self.status.as_ref().map(|(_, facts)| facts)
     }
 
-    /// What the primary holds, as far as this member knows. What the leader said counts for one lease: nobody knows what was
+    /// What the primary holds, as far as this member knows. What the leader said counts for a short time: nobody knows what was
     /// written since, nor whether there is a primary still.
     #[must_use]
     pub fn primary_position(&self, now: Clocks) -> Option<&Position> {
         if self.state.primary.as_ref().is_some_and(|primary| primary.member == self.config.id) {
             return self.facts().map(|facts| &facts.position);
         }
-        let lease = self.state.settings.lease();
-        self.primary_held.as_ref().filter(|(at, _)| now.at_most_since(*at) < lease).map(|(_, position)| position)
+        let age_max = self.state.settings.quorum_timeout();
+        self.primary_held.as_ref().filter(|(at, _)| now.at_most_since(*at) < age_max).map(|(_, position)| position)
     }
 
     /// How long ago the leader answered this member's last report, ms; `None` before it ever did.
@@ -199,6 +206,8 @@ impl Member {
         match &self.server {
             Server::Up(What::Serving(epoch)) => {
                 !self.dying
+                    && !self.is_suspended()
+                    && !self.is_cut_off(now)
                     && *epoch >= self.newest_epoch()
                     && !self.holder.left(*epoch, now).is_zero()
                     && !matches!(self.state.phase_of(*epoch), Some(Phase::Vacated { .. }))

@@ -8,6 +8,9 @@ use crate::message::{ServerStatus, Unfit};
 use crate::position::Position;
 use crate::time::Clocks;
 
+/// A replica drops a connection that was silent for four heartbeats of 1 s. One that ends much sooner was closed by its peer.
+const BEFORE_ANY_TIMEOUT: Duration = Duration::from_millis(2500);
+
 /// The server process and what was done to it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Server {
@@ -84,15 +87,31 @@ impl Member {
             (_, Some(Op::Start | Op::EndRecovery | Op::Initialise | Op::TakeIn { .. })) => ServerStatus::Starting,
             (Server::Unknown, _) => ServerStatus::Unknown,
             (Server::Down { .. }, _) => ServerStatus::Stopped,
+            _ if self.is_suspended() => ServerStatus::Unhealthy,
             // It stays primary, and a balancer that is told otherwise ends all sessions.
-            (Server::Up(What::Serving(_)), _) if self.health.crowd_patience(now).is_some() => ServerStatus::Running,
+            (Server::Up(What::Serving(_)), _) if self.is_only_slow(now) => ServerStatus::Running,
             (Server::Up(_), _) if self.health.is_failing() => ServerStatus::Unhealthy,
             (Server::Up(_), _) => ServerStatus::Running,
         }
     }
 
+    /// The end of the replication connection may be the first sign that the primary has died, so it is reported at once.
+    fn note_stream(&mut self, now: Clocks, facts: &ServerFacts) {
+        match &self.status {
+            None => self.stream_closed = false,
+            Some((_, before)) if before.streams() == facts.streams() => {}
+            Some((at, before)) => {
+                let silent = Duration::from_millis(before.receiver.map_or(0, |receiver| receiver.silent_ms));
+                self.stream_closed = before.streams() && silent + now.at_most_since(*at) < BEFORE_ANY_TIMEOUT;
+                self.last_renew = None;
+            }
+        }
+    }
+
     pub(super) fn take_status(&mut self, now: Clocks, facts: ServerFacts) {
         self.health.note(super::ProbeKind::Kept, now, Duration::ZERO, None);
+        self.note_position(now, &facts.position);
+        self.note_stream(now, &facts);
         let replica = matches!(self.server, Server::Up(What::Following { .. } | What::Found | What::Detached | What::Frozen(..)));
         if facts.writable && replica && self.op.is_none() {
             // Nobody but us may open it: a server that is writable without a lease is fenced at once.
@@ -107,10 +126,6 @@ impl Member {
         let stands =
             facts.waits_at.is_some() && self.status.as_ref().is_some_and(|(_, before)| before.waits_at == facts.waits_at);
         self.sync.commits_stand(now, stands);
-        if self.status.as_ref().is_some_and(|(_, before)| before.streams() != facts.streams()) {
-            // The end of a stream may be the first that is heard of the end of the primary's machine, or nothing but a blink.
-            self.last_renew = None;
-        }
         if !facts.version.is_empty() {
             self.version.clone_from(&facts.version);
         }

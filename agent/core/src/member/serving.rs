@@ -1,18 +1,14 @@
-//! Monitors a writable server, and announces it to the cluster.
+//! Announces a writable server to the cluster.
 
 use std::time::Duration;
 
-use super::{Goal, Member, Output, ProbeKind, Server, What};
-use crate::Reason;
-use crate::compat::{STALLED, UNHEALTHY};
+use super::{Goal, Member, Output, Server, What};
 use crate::ids::EngineKind;
 use crate::state::{Applied, Command, Phase};
 use crate::time::Clocks;
 
 /// A proposal without an answer is made again after this.
 const PROPOSE_AGAIN: Duration = Duration::from_millis(500);
-/// A replica may be sick for this many health budgets before it is restarted.
-const REPLICA_PATIENCE: u32 = 4;
 
 // === impl Member ===
 
@@ -93,45 +89,5 @@ impl Member {
             return;
         }
         self.sync.proposed(now, id, applied);
-    }
-
-    pub(super) fn probed(&mut self, now: Clocks, kind: ProbeKind, took: Duration, error: Option<String>) {
-        // While a change of accounts waits for its acknowledgement nobody can log in (MySQL); the replicas are to blame.
-        let excused = kind == ProbeKind::Connect && self.sync.is_standing();
-        self.health.note(kind, now, took, error.filter(|_| !excused));
-    }
-
-    /// How long this member has been primary; for ever, if its agent has started since.
-    pub(super) fn age(&self, now: Clocks) -> Duration {
-        let newest = self.record.appointed.as_ref().is_some_and(|(epoch, _)| *epoch == self.state.epoch);
-        self.appointed_at.filter(|_| newest).map_or(Duration::MAX, |at| now.at_least_since(at))
-    }
-
-    /// A primary that is sick for longer than the health budget gives its epoch up at once instead of waiting for the lease
-    /// to run out; a sick replica is restarted, later.
-    pub(super) fn watch_health(&mut self, now: Clocks) {
-        let budget = Duration::from_millis(self.state.settings.health_budget_ms);
-        // What has parted and is to be copied may never have let anybody in.
-        let closed = self.reclone.parted && self.status.is_none();
-        if self.state.paused || self.supervisor.is_none() || closed {
-            return;
-        }
-        let is_stalled = self.health.is_stalled(now, budget);
-        let patience = match &self.server {
-            Server::Up(What::Serving(_)) if is_stalled => self.state.stall_patience(),
-            Server::Up(What::Serving(_)) => self.state.health_patience(self.age(now)),
-            Server::Up(What::Following { .. } | What::Found | What::Detached | What::Frozen(..)) if self.op.is_none() => {
-                (budget * REPLICA_PATIENCE).max(self.state.health_patience(Duration::ZERO))
-            }
-            _ => return,
-        };
-        if let Some(reason) = self.health.overdue(now, patience) {
-            let why = if is_stalled {
-                Reason::ServerStalled.tag(format!("{STALLED}: {reason}"))
-            } else {
-                format!("{UNHEALTHY}: {reason}")
-            };
-            self.doom(&Reason::ServerUnhealthy.tag(why));
-        }
     }
 }

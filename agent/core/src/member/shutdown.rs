@@ -89,7 +89,7 @@ impl Member {
         let catches_up = !primary_is_done && !is_late && self.facts().is_none_or(ServerFacts::streams);
         match self.server {
             _ if is_late && self.is_opening() => self.doom(&stop_reason()),
-            _ if self.op.is_some() || self.supervisor.is_none() => {}
+            _ if self.op.is_some() || self.supervisor.is_none() || self.is_suspended() => {}
             Server::Up(What::Serving(epoch)) => self.end_writes(now, epoch, stop_reason()),
             Server::Up(What::Following { .. }) if catches_up => {}
             Server::Up(What::Following { .. } | What::Detached | What::Found | What::Frozen(..)) => self.start_op(now, Op::Stop),
@@ -123,6 +123,8 @@ impl Member {
             Server::Down { .. } | Server::Unknown if self.vacating.is_none() && self.is_durable(self.memory_seq) => {
                 self.out.push_back(Output::Done);
             }
+            // A clean shutdown would let it run without a lease.
+            _ if waited && self.is_suspended() => self.doom("its agent is shutting down"),
             Server::Up(What::Serving(epoch)) if waited => self.end_writes(now, epoch, "its agent was shut down".to_owned()),
             Server::Up(What::Promoting(_) | What::Demoting(_)) if waited => self.doom("its agent is shutting down"),
             Server::Up(What::Following { .. } | What::Detached | What::Found | What::Frozen(..)) => self.start_op(now, Op::Stop),

@@ -79,6 +79,8 @@ pub(crate) struct SyncDriver {
     polled: Option<Clocks>,
     missing: BTreeMap<MemberId, Clocks>,
     too_few_since: Option<Clocks>,
+    /// When the replicas' silence last had a cause that was not theirs.
+    excused: Option<Clocks>,
     /// Since when commits have waited without any that went on: replicas look attached, and do not answer.
     stalled_since: Option<Clocks>,
     /// Whose streams are to be cut, so that only a connection that works counts again.
@@ -262,7 +264,18 @@ impl SyncDriver {
         }
     }
 
-    fn peer(&self, member: MemberId, now: Clocks) -> Option<&PeerSummary> {
+    /// Whether a replica is known to be unreachable, stopped or stalled.
+    pub(super) fn is_impaired(&self, member: MemberId, now: Clocks) -> bool {
+        self.peers.contains_key(&member) && self.peer(member, now).is_none_or(|peer| peer.stalled || peer.position.is_none())
+    }
+
+    /// Restarts the timers that lead to degradation and eviction.
+    pub(super) fn excuse_replicas(&mut self, now: Clocks) {
+        self.excused = Some(now);
+        self.missing.values_mut().for_each(|since| *since = now);
+    }
+
+    pub(super) fn peer(&self, member: MemberId, now: Clocks) -> Option<&PeerSummary> {
         let (summary, at) = self.peers.get(&member)?;
         let age = now.at_most_since(*at) + Duration::from_millis(summary.age_ms);
         (age < self.report_age_max).then_some(summary)
@@ -279,8 +292,12 @@ impl Member {
         }
         self.propose_again(now);
         self.measure_replicas();
+        if self.misses_renewals(now) || self.stalls.disk {
+            // The fault may be here. Degrading would rule out a failover, or take effect just when the replicas are back.
+            self.sync.excuse_replicas(now);
+        }
         let silent = self.status.as_ref().is_some_and(|(at, _)| now.at_least_since(*at) > FRESH / 2);
-        if self.health.hangs() || (silent && self.health.may_wait_long(now)) {
+        if self.is_suspended() || self.health.hangs() || (silent && self.health.may_wait_long(now)) {
             // It says nothing of its replicas, and could not be told to wait for none. Whoever degraded for it would keep complete
             // replicas from taking over.
             self.sync.too_few_since = None;
@@ -316,7 +333,7 @@ impl Member {
         let Some((at, facts)) = &self.status else { return };
         let settings = &self.state.settings;
         // So long the proof of the rule may wait for a replica, and writes with it.
-        let trial = if self.state.sync.mode == SyncMode::Sync { Duration::ZERO } else { settings.lease() };
+        let trial = if self.state.sync.mode == SyncMode::Sync { Duration::ZERO } else { settings.sync_change_timeout() };
         self.sync.measure(*at, &facts.position, report_age_max(settings) + trial);
     }
 

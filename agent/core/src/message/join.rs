@@ -25,6 +25,9 @@ pub struct Join {
     /// See [`super::Report::brakes`].
     #[serde(default)]
     pub brakes: bool,
+    /// See [`super::Report::knows_stall_tolerance`].
+    #[serde(default)]
+    pub knows_stall_tolerance: bool,
 }
 
 /// The answer to a [`Join`].

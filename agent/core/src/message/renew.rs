@@ -37,6 +37,9 @@ pub enum RenewReply {
         lease_ms: u64,
         /// What the leader knows of the other members: for the sync set.
         peers: Vec<PeerSummary>,
+        /// The primary is the only member, so its server need not be fenced when this lease expires.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        sole_voter: bool,
     },
     /// The report was taken; no lease was asked.
     Noted {
@@ -99,4 +102,7 @@ pub struct PeerSummary {
     /// Whether some of its rows are known to be wrong.
     #[serde(default)]
     pub wrong: bool,
+    /// Its server fails health probes, or its data volume is stalled.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stalled: bool,
 }

@@ -91,6 +91,15 @@ pub struct Report {
     /// Whether its agent knows [`crate::Settings::max_backlog_ms`].
     #[serde(default)]
     pub brakes: bool,
+    /// Whether its agent knows [`crate::Settings::stall_tolerance_ms`], and takes its Raft timings from the cluster's settings.
+    #[serde(default)]
+    pub knows_stall_tolerance: bool,
+    /// Its data volume did not complete the last probe in time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disk_stalled: bool,
+    /// Its replication connection ended before any timeout could end it, as it does when the primary's server dies.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stream_closed: bool,
     /// When the cluster last took writes; `None` if the member does not know, or its agent is older.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_writable: Option<LastWritable>,

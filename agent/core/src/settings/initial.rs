@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use serde::Deserialize;
 
-use super::{Acknowledge, DEFAULT_BACKLOG_MS, Settings, Written};
+use super::{Acknowledge, DEFAULT_BACKLOG_MS, DEFAULT_STALL_TOLERANCE_MS, Settings, Written};
 use crate::ids::EngineKind;
 
 /// Settings of a cluster that is to be made. What a person has left out becomes what suits the engine best.
@@ -14,13 +14,22 @@ pub struct FirstSettings {
     settings: Settings,
     acknowledge: Option<Acknowledge>,
     backlog_given: bool,
+    timings_given: bool,
 }
 
 // === impl FirstSettings ===
 
 impl From<Written> for FirstSettings {
     fn from(written: Written) -> Self {
-        Self { acknowledge: written.acknowledge, backlog_given: written.max_backlog_ms.is_some(), settings: written.into() }
+        let Written { stall_tolerance_ms, lease_ms, rpc_timeout_ms, stop_budget_ms, kill_budget_ms, health_budget_ms, .. } =
+            written;
+        let timings = [stall_tolerance_ms, lease_ms, rpc_timeout_ms, stop_budget_ms, kill_budget_ms, health_budget_ms];
+        Self {
+            acknowledge: written.acknowledge,
+            timings_given: timings.iter().any(Option::is_some),
+            backlog_given: written.max_backlog_ms.is_some(),
+            settings: written.into(),
+        }
     }
 }
 
@@ -41,14 +50,15 @@ impl FirstSettings {
         Settings { acknowledge, ..self.settings.clone() }
     }
 
-    /// The same at bootstrap, which turns flow control on unless the settings name it. An existing cluster never gets it by default.
+    /// The same at bootstrap, which turns on flow control and the stall tolerance unless the settings say otherwise. An existing
+    /// cluster never gets them by default.
     #[must_use]
     pub fn at_bootstrap(&self, engine: EngineKind) -> Settings {
         let mut settings = self.of(engine);
         if !self.backlog_given && engine != EngineKind::Postgres {
             settings.max_backlog_ms = DEFAULT_BACKLOG_MS;
         }
-        settings
+        if self.timings_given { settings } else { settings.with_stall_tolerance(DEFAULT_STALL_TOLERANCE_MS) }
     }
 }
 
@@ -85,6 +95,14 @@ mod tests {
         assert_eq!(of("{}", EngineKind::Mariadb).max_backlog_ms, DEFAULT_BACKLOG_MS);
         assert_eq!(of(r#"{"max_backlog_ms": 0}"#, EngineKind::Mysql).max_backlog_ms, 0);
         assert_eq!(serde_json::from_str::<Settings>("{}").expect("settings").max_backlog_ms, 0);
+    }
+
+    #[test]
+    fn only_a_new_cluster_without_timings_of_its_own_gets_a_stall_tolerance() {
+        assert_eq!(of("{}", EngineKind::Postgres).stall_tolerance_ms, 5000);
+        assert_eq!(of(r#"{"stall_tolerance_ms": 0}"#, EngineKind::Postgres), Settings::default());
+        assert_eq!(of(r#"{"health_budget_ms": 1500}"#, EngineKind::Postgres), Settings::default());
+        assert_eq!(serde_json::from_str::<Settings>("{}").expect("settings").stall_tolerance_ms, 0);
     }
 
     #[test]

@@ -59,7 +59,13 @@ fn lives(b: &mut Machine, replicas: &[PeerSummary], accounts: Result<(), &str>) 
     let mut outputs = b.step(Input::Tick);
     if let Some(request) = renewal(&outputs) {
         let peers = replicas.to_vec();
-        outputs.extend(b.step(Input::Renewed(RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 60_000, peers })));
+        outputs.extend(b.step(Input::Renewed(RenewReply::Granted {
+            request,
+            epoch: Epoch(2),
+            lease_ms: 60_000,
+            peers,
+            sole_voter: false,
+        })));
     }
     let waits_at = replicas.iter().all(|replica| !replica.wants_reclone && !replica.wrong).then(|| "9".to_owned());
     outputs.extend(b.step(Input::Status(Box::new(ServerFacts { waits_at, ..facts(9) }))));
@@ -130,7 +136,13 @@ fn keeps_its_sync_set(budget_ms: u64, news: impl Fn(u32) -> Input) {
         outputs.extend(b.step(Input::Tick));
         if let Some(request) = renewal(&outputs) {
             let peers = both(false).to_vec();
-            outputs.extend(b.step(Input::Renewed(RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 60_000, peers })));
+            outputs.extend(b.step(Input::Renewed(RenewReply::Granted {
+                request,
+                epoch: Epoch(2),
+                lease_ms: 60_000,
+                peers,
+                sole_voter: false,
+            })));
         }
         for output in outputs {
             let Output::Propose { proposal, .. } = output else { continue };
@@ -230,7 +242,7 @@ fn ahead(state: ClusterState, applies: [u64; 2]) -> Machine {
             ..peer(member, true)
         };
         let peers = [A, C].into_iter().zip(applies).map(told).collect();
-        b.step(Input::Renewed(RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 60_000, peers }));
+        b.step(Input::Renewed(RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 60_000, peers, sole_voter: false }));
     }
     b
 }

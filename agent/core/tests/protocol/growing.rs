@@ -41,7 +41,13 @@ fn hears_some(b: &mut Machine, attached: &[MemberId], acknowledges: impl Fn(Memb
     let mut outputs = b.step(Input::Tick);
     let peers = vec![peer(A, acknowledges(A)), peer(C, acknowledges(C))];
     let request = renewal(&outputs).expect("it renews");
-    outputs.extend(b.step(Input::Renewed(RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 1000, peers })));
+    outputs.extend(b.step(Input::Renewed(RenewReply::Granted {
+        request,
+        epoch: Epoch(2),
+        lease_ms: 1000,
+        peers,
+        sole_voter: false,
+    })));
     outputs.extend(b.step(Input::Status(Box::new(facts(9)))));
     let replica = |member: &MemberId| AttachedReplica {
         member: *member,

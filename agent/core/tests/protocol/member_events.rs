@@ -16,8 +16,8 @@ use super::support::{
 
 variants!(INPUTS, input_name, Input: Tick State SupervisorUp SupervisorDown Dying Exited NotRunning Order OpDone Serves SyncOpDone Armed
     Status Probed Attached Persisted Renewed Leader Proposed Leave Reinit Unusable Differs
-    FollowAnew Crowded Stalled);
-variants!(OUTPUTS, output_name, Output: Persist Op Supersede SyncOp Arm Disarm Kill Renew Notice Answer Propose Announce Done);
+    FollowAnew Crowded Stalled Switch DiskProbed AgentResumed);
+variants!(OUTPUTS, output_name, Output: Persist Op Supersede SyncOp Arm Suspend Disarm Kill Renew Notice Answer Propose Announce Done);
 variants!(ORDERS, order_name, Order: Freeze Follow Promote Initialise Demote);
 
 /// What happened before, and the event; then what must be among the outputs.
@@ -92,6 +92,29 @@ fn demoting() -> (Machine, u64) {
 }
 
 const ROWS: &[Row] = &[
+    Row {
+        what: "a supervisor that can suspend does so when the lease is nearly over",
+        given: || {
+            let mut b = promoted();
+            b.now += 800;
+            (b, Input::Switch { can_suspend: true, suspended: false, exempt: false })
+        },
+        then: |output| matches!(output, Output::Suspend { epoch: Epoch(2) }),
+    },
+    Row {
+        what: "a stalled disk is reported at once",
+        given: || (idle(), Input::DiskProbed { stalled: true }),
+        then: |output| matches!(output, Output::Renew(renew) if renew.report.disk_stalled),
+    },
+    Row {
+        what: "a pause of the agent does not extend the lease",
+        given: || {
+            let mut b = promoted();
+            b.now += 2000;
+            (b, Input::AgentResumed)
+        },
+        then: |output| matches!(output, Output::Kill { .. }),
+    },
     Row {
         what: "time brings the next renewal",
         given: || {

@@ -145,7 +145,13 @@ fn the_primary_reads_a_new_floor_for_a_replica_that_has_lost_its_memory() {
         let mut outputs = b.step(Input::Tick);
         if let Some(request) = renewal(&outputs) {
             let peers = peers.clone();
-            outputs.extend(b.step(Input::Renewed(RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 60_000, peers })));
+            outputs.extend(b.step(Input::Renewed(RenewReply::Granted {
+                request,
+                epoch: Epoch(2),
+                lease_ms: 60_000,
+                peers,
+                sole_voter: false,
+            })));
         }
         outputs.extend(b.step(Input::Status(Box::new(facts(9)))));
         let attached = |member| AttachedReplica { member, acknowledges: true, streaming: true, seeks: false };

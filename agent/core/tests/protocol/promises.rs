@@ -100,7 +100,7 @@ fn nothing_is_promoted_before_the_switch_is_armed() {
     outputs.extend(b.step(Input::Tick));
     assert!(op(&outputs).is_none(), "there is no lease");
     let request = renewal(&outputs).expect("it asks for a lease");
-    let granted = RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 1000, peers: Vec::new() };
+    let granted = RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 1000, peers: Vec::new(), sole_voter: false };
     let outputs = b.step(Input::Renewed(granted));
     assert!(op(&outputs).is_none(), "the switch has not taken the deadline");
     let (epoch, deadline) = armed(&outputs).expect("it arms");
@@ -112,7 +112,7 @@ fn nothing_is_promoted_before_the_switch_is_armed() {
 fn a_grant_to_an_older_request_is_void() {
     let mut b = Machine::start(Record::default(), &serving());
     b.order(promote(3, Epoch(2)));
-    let granted = RenewReply::Granted { request: 1, epoch: Epoch(2), lease_ms: 1000, peers: Vec::new() };
+    let granted = RenewReply::Granted { request: 1, epoch: Epoch(2), lease_ms: 1000, peers: Vec::new(), sole_voter: false };
     assert!(armed(&b.step(Input::Renewed(granted))).is_none());
 }
 

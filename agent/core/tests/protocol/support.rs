@@ -291,6 +291,7 @@ pub(crate) fn peer(member: MemberId, acknowledges: bool) -> PeerSummary {
         receives: false,
         memory: Memory::Whole,
         wrong: false,
+        stalled: false,
     }
 }
 
@@ -299,7 +300,7 @@ pub(crate) fn granted(b: &mut Machine) -> Option<Input> {
     let mut outputs = b.order(promote(3, Epoch(2)));
     outputs.extend(b.step(Input::Tick));
     let request = renewal(&outputs)?;
-    Some(Input::Renewed(RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 1000, peers: Vec::new() }))
+    Some(Input::Renewed(RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 1000, peers: Vec::new(), sole_voter: false }))
 }
 
 /// Promotes under a lease that its switch has taken; returns the operation.

@@ -20,10 +20,11 @@ enum Check {
     EachMember(fn(&Facts, &MemberView) -> Verdicts),
 }
 
-const CHECKS: [(&str, Check); 13] = [
+const CHECKS: [(&str, Check); 14] = [
     ("primary", Check::Cluster(availability::primary)),
     ("quorum", Check::Cluster(availability::quorum)),
     ("failover", Check::Cluster(availability::failover)),
+    ("timings", Check::Cluster(availability::timings)),
     ("members", Check::EachMember(availability::member)),
     ("ports", Check::EachMember(hosts::ports)),
     ("clocks", Check::EachMember(hosts::clock)),

@@ -326,7 +326,7 @@ pub(super) fn replica_flag(upstream: &Upstream) -> &'static str {
 
 /// The server takes 0.001 s and more; a heartbeat of zero would mean none.
 fn heartbeat_ms(upstream: &Upstream) -> u64 {
-    upstream.heartbeat_ms.clamp(10, 4000)
+    upstream.heartbeat_ms.clamp(10, 2000)
 }
 
 /// What is errant of `missing`: transactions of the primary's own that wait for an acknowledgement are sent before they

@@ -218,7 +218,8 @@ fn owned(config: &Config) -> Vec<String> {
         "replica-skip-errors=OFF",
         // Longer than a lease: STOP REPLICA does not interrupt a receiver that has noticed a hung primary and is connecting
         // again (2 s and more, measured), so a freeze should find it connected still.
-        "replica-net-timeout=8",
+        // After a network stall, reconnecting is quicker than waiting for the next TCP retransmission.
+        "replica-net-timeout=4",
         "rpl-stop-replica-timeout=10",
         "performance-schema=ON",
         "plugin-load-add=semisync_source.so;semisync_replica.so;mysql_clone.so",

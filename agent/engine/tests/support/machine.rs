@@ -187,7 +187,7 @@ impl Host for TestHost {
                 }
                 Ask::ProbeDisk => Ok(Done::Probed { us: 100, free_bytes: 1 << 30, size_bytes: 0 }),
                 Ask::Log | Ask::Usage => unreachable!("no engine asks for diagnostics"),
-                Ask::Crowd => Ok(Done::Crowd { is_there: false, idle_mark: None }),
+                Ask::Crowd => Ok(Done::Crowd { is_there: false, idle_mark: None, disk_writes: None }),
                 Ask::Claim { .. } => Ok(Done::Ok),
                 Ask::MendWal => self.mend_wal(),
                 Ask::PassTimelines { next, archive, withdraw } => {
@@ -221,7 +221,7 @@ impl Host for TestHost {
                     sees_crowds: true,
                     has_diagnostics: false,
                 })),
-                Ask::Arm { .. } | Ask::Disarm { .. } | Ask::Exit => Ok(Done::Ok),
+                Ask::Arm { .. } | Ask::Suspend { .. } | Ask::Disarm { .. } | Ask::Exit => Ok(Done::Ok),
             }
         };
         match tokio::time::timeout(deadline, work).await {

@@ -13,7 +13,8 @@ const SNAPSHOT: Duration = Duration::from_secs(30);
 /// No older agent can read settings that are not [plain](Settings::are_plain), wherever they stand in the log: once the cluster has gone back
 /// to plain ones, what came before is removed.
 pub(crate) fn can_read(shared: &Arc<Shared>, before: &Settings, now: &Settings) {
-    if !before.are_plain() && now.are_plain() {
+    let dropped_tolerance = before.stall_tolerance_ms > 0 && now.stall_tolerance_ms == 0;
+    if dropped_tolerance || (!before.are_plain() && now.are_plain()) {
         forget(shared);
     }
 }

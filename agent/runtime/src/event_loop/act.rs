@@ -42,6 +42,7 @@ impl Runtime {
             member::Output::Supersede => std::mem::take(&mut self.superseded).cancel(),
             member::Output::SyncOp { id, op } => self.run_sync_op(id, op),
             member::Output::Arm { epoch, deadline } => self.arm(epoch, deadline),
+            member::Output::Suspend { epoch } => self.switch(SwitchRequest::Suspend(epoch)),
             member::Output::Disarm { epoch } => self.switch(SwitchRequest::Disarm(epoch)),
             member::Output::Kill { reason } => self.kill(reason),
             member::Output::Renew(renew) => self.renew(renew),

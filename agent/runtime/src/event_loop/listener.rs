@@ -13,7 +13,7 @@ use regent_engine::traits::DatabaseEngine;
 use regent_node::config::Config;
 use regent_node::server::exit_diagnosis;
 use regent_node::server::supervisor_link::{LinkEvent, SupervisorLink};
-use regent_supervisor::protocol::{Ask, Done, Exited, Hello, Job};
+use regent_supervisor::protocol::{Ask, Done, Exited, Expiry, Hello, Job};
 use tokio::time::sleep;
 
 use super::Event;
@@ -168,6 +168,9 @@ async fn greet(shared: &Arc<Shared>, hello: Hello) {
         let clocks = Clocks { boot: Duration::from_nanos(boot_ns), raw: Duration::from_nanos(raw_ns) };
         (Epoch(epoch), Deadline(clocks))
     });
+    let switch =
+        Input::Switch { can_suspend: hello.can_suspend, suspended: hello.suspended, exempt: hello.expiry == Expiry::Ignore };
+    shared.send(Event::Member(Box::new(switch))).await;
     let input = Input::SupervisorUp { nonce: Nonce(hello.nonce), running: hello.running.is_some(), armed, empty };
     shared.send(Event::Member(Box::new(input))).await;
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use regent_consensus::Timings;
 use regent_core::{Epoch, coordinator, member};
 use regent_node::clock;
 use regent_node::external::ExternalPrimary;
@@ -13,6 +14,8 @@ use crate::compat::older_agents;
 
 /// A changed description of this member is proposed again after this.
 const DESCRIBE_AGAIN: Duration = Duration::from_secs(5);
+/// New Raft timings cause an election. Before it, all members should have the new settings, and the primary the new lease.
+const RAFT_RESTART_DELAY: Duration = Duration::from_secs(2);
 
 // === impl Runtime ===
 
@@ -24,12 +27,6 @@ impl Runtime {
         self.wanted = None;
         let before = self.member.state();
         let leader_moved = self.leader.is_some_and(|(leader, _)| before.members.get(&leader) != state.members.get(&leader));
-        if state.created.is_some()
-            && (before.created.is_none() || before.settings != state.settings)
-            && let Err(error) = state.settings.check_running(self.config.settings.election_max_ms())
-        {
-            tracing::warn!(%error, "This agent's Raft election timeout is too long for the cluster's settings");
-        }
         older_agents::can_read(&self.shared, &before.settings, &state.settings);
         if before.stopped && !state.stopped {
             older_agents::forget(&self.shared);
@@ -47,6 +44,19 @@ impl Runtime {
         }
         if self.coordinator.is_some() {
             self.coordinator_step(coordinator::Input::State(state));
+        }
+    }
+
+    /// Gives Raft the timings of the cluster's settings. The configuration file's count only until those are known.
+    pub(super) fn update_raft_timings(&mut self) {
+        let (state, consensus, now) = (self.member.state(), self.shared.consensus(), clock::now());
+        let wanted = Timings::of(&state.settings);
+        if state.created.is_none() || wanted == consensus.timings() {
+            self.raft_timings_differ = None;
+        } else if now.at_least_since(*self.raft_timings_differ.get_or_insert(now)) >= RAFT_RESTART_DELAY
+            && let Err(error) = consensus.set_timings(wanted)
+        {
+            tracing::error!(%error, "Cannot change the Raft timings");
         }
     }
 

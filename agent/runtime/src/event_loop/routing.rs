@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use regent_core::message::{Announce, Role};
+use regent_core::settings::SUSPENSION_LIMIT;
 use regent_core::state::{ClusterState, Phase};
 use regent_core::{Clocks, Epoch, MemberId};
 use regent_router::{Route, Token};
@@ -143,6 +144,11 @@ impl Runtime {
             .filter(|(id, _)| self.is_readable(now, *id))
             .map(|(_, info)| info.database_address.clone())
             .collect();
+        let timeout = state.settings.quorum_timeout();
+        let refuse = routing.is_cut_off(now, timeout);
+        let is_expected_back =
+            if own { self.member.is_serving() } else { refuse && !routing.is_cut_off(now, timeout + SUSPENSION_LIMIT) };
+        let may_resume = is_expected_back && routing.writable(now);
         let route = Route {
             token: Token { generation: routing.generation, epoch: routing.epoch },
             primary: routing.primary.clone(),
@@ -151,7 +157,8 @@ impl Runtime {
             awaits_replica: routing.awaits_replica(now),
             demoting: routing.demoting(now),
             replicas,
-            refuse: routing.is_cut_off(now, state.settings.lease()),
+            refuse,
+            may_resume,
         };
         let changed = self.routing.last.as_ref() != Some(&route);
         if changed {

@@ -91,7 +91,7 @@ impl Runtime {
         view.age_ms = self.member.answered_age_ms(now);
         view.reclone_progress = self.reclone_progress.filter(|_| report.server == ServerStatus::Recloning);
         view.rejoin = self.shared.rejoin();
-        view.election_max_ms = self.config.settings.election_max_ms();
+        view.election_max_ms = self.shared.consensus().timings().election_max_ms;
         view.probes = self.probes.clone();
         // An older supervisor does not tell the size.
         view.volume = self.shared.volume.borrow().filter(|volume| volume.size_bytes > 0);
@@ -166,7 +166,7 @@ impl Runtime {
     pub(crate) fn present_view(&self, now: Clocks) -> ClusterView {
         let state = self.member.state();
         // Raft goes on to name the leader whom it knew last.
-        let cut_off = self.routing.is_cut_off(now, state.settings.lease());
+        let cut_off = self.routing.is_cut_off(now, state.settings.quorum_timeout());
         let leader = self.leadership.borrow().leader.filter(|_| !cut_off);
         let (mut members, mut status) = self.reported(now, leader, cut_off);
         members.insert(self.shared.me, MemberView { server_tls: None, ..self.member_view(now) });
@@ -380,6 +380,7 @@ fn view_of(id: MemberId, report: &Report, state: &ClusterState, base: Option<&Po
         line: None,
         upgrades: report.upgrades,
         brakes: report.brakes,
+        knows_stall_tolerance: report.knows_stall_tolerance,
         commit_delay_us: None,
     }
 }

@@ -200,6 +200,9 @@ impl Backend for AgentBackend {
         if settings.max_backlog_ms > 0 && self.settings().max_backlog_ms == 0 {
             self.check_brake().await?;
         }
+        if settings.stall_tolerance_ms > 0 && self.settings().stall_tolerance_ms == 0 {
+            self.check_known(|view| !view.knows_stall_tolerance && !view.id.is_outside()).await?;
+        }
         match (self.settings().change_data_capture, settings.change_data_capture) {
             (false, true) => self.check_capture().await?,
             (true, false) => self.check_readers().await?,
@@ -210,7 +213,8 @@ impl Backend for AgentBackend {
             return Ok(());
         }
         let members = self.told_cluster().await.members;
-        let slowest = members.iter().map(|member| member.election_max_ms).max().unwrap_or_default();
+        let older = members.iter().filter(|member| !member.knows_stall_tolerance);
+        let slowest = older.map(|member| member.election_max_ms).max().unwrap_or_default();
         settings.check_running(slowest).map_err(|unsafe_now| ActError::Conflict(unsafe_now.to_string()))
     }
 

@@ -173,6 +173,7 @@ impl JoinClient<'_> {
             engine,
             reads_all_settings: true,
             brakes: true,
+            knows_stall_tolerance: true,
         }))
     }
 

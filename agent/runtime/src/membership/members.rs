@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use regent_consensus::MembershipError;
@@ -78,7 +79,10 @@ async fn decide(shared: &Shared, state: &ClusterState, join: Join) -> JoinReply 
     if created.engine != join.engine {
         return JoinReply::Never(format!("this cluster is {}, the member is {}", created.engine, join.engine));
     }
-    if (!state.settings.are_plain() && !join.reads_all_settings) || (state.settings.max_backlog_ms > 0 && !join.brakes) {
+    if (!state.settings.are_plain() && !join.reads_all_settings)
+        || (state.settings.max_backlog_ms > 0 && !join.brakes)
+        || (state.settings.stall_tolerance_ms > 0 && !join.knows_stall_tolerance)
+    {
         let why = "its agent is too old for the settings in this cluster's Raft log: upgrade the agent";
         return JoinReply::NotYet(why.to_owned());
     }
@@ -210,6 +214,9 @@ async fn turn(shared: &Shared, state: &ClusterState, missing: &mut Missing) -> D
     let (words, pause) = match next {
         Next::Settled => (String::new(), REST),
         Next::Blocked(why) => (why, LOOK),
+        Next::Do(Step::Promote(_)) if roster.voters.len() == 1 && !shared.may_add_voter.load(Ordering::Relaxed) => {
+            ("waiting for the primary's supervisor to enforce the lease".to_owned(), LOOK)
+        }
         Next::Do(step) => match perform(shared, state, &step).await {
             Ok(()) => {
                 tracing::info!(?step, "Changed the membership");

@@ -1,9 +1,9 @@
-//! Detects a server that responds slowly because of CPU saturation. It gets more time, because it is not hung and a new primary
-//! would face the same load.
+//! Detects a server that responds slowly because its CPUs or its disk are saturated. It gets more time, because it is not hung
+//! and a new primary would face the same load.
 //!
 //! ```text
-//!   late probe ─► the supervisor samples the server's threads ─► saturated: notify the member, extend probe deadlines
-//!                 repeated until there has been no saturation for two health budgets
+//!   late probe ─► the supervisor samples the server's threads and disk ─► saturated: notify the member, extend probe deadlines
+//!                 repeated until several samples in a row show no saturation
 //! ```
 //!
 //! A server that did not run at all between two samples is not overloaded, and gets no extra time.
@@ -15,26 +15,53 @@ use regent_core::member::Input;
 use regent_engine::{EngineError, Fault};
 use regent_supervisor::protocol::{Ask, Done};
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::probes::Prober;
 use crate::event_loop::Event;
 
-/// Probes wait so many times as long in a crowd.
+/// Probes of a saturated server wait this many times longer.
 const LONGER: u32 = 8;
-/// But a write must be waiting still when it is given up, or nobody can tell whether that was for a lock: sessions wait 2 s for one.
-const LONGEST_WRITE: Duration = Duration::from_millis(1500);
-/// A crowd is gone after so many looks without it: two health budgets.
-const LOOKS: u32 = 6;
+/// Saturation has ended after this many samples without it.
+const CALM_SAMPLES: u32 = 6;
+/// A disk that takes longer to sync one small write has a queue, microseconds.
+const SLOW_SYNC_US: u64 = 250_000;
 
 /// What the probes know of it.
 #[derive(Debug, Default)]
 pub(crate) struct CpuSaturation {
     late: Notify,
     is_there: AtomicBool,
+    disk_is_slow: AtomicBool,
+    last_write_was_short: AtomicBool,
 }
 
-// === impl CpuSaturation ===
+#[derive(Clone, Copy, Debug, Default)]
+struct Sample {
+    /// The supervisor answered late. It shares the server's CPU limit, and waits for nothing else.
+    supervisor_starved: bool,
+    waits_for_cpu: bool,
+    idle_mark: Option<u64>,
+    disk_writes: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Disk {
+    works: bool,
+    is_slow: bool,
+}
+
+impl Sample {
+    fn is_saturated(self, before: Self, disk: Disk) -> bool {
+        let disk_advances = before.disk_writes.zip(self.disk_writes).is_some_and(|(before, now)| now > before);
+        // Readers can saturate the CPUs while writers wait for a stuck disk.
+        self.supervisor_starved || (self.waits_for_cpu && disk.works) || (disk.is_slow && disk_advances)
+    }
+
+    fn is_idle_since(self, before: Self) -> bool {
+        self.idle_mark.is_some() && self.idle_mark == before.idle_mark
+    }
+}
 
 impl CpuSaturation {
     /// A probe has ended.
@@ -44,54 +71,89 @@ impl CpuSaturation {
         }
     }
 
+    pub(crate) fn note_disk(&self, probed: &Result<Done, EngineError>, timed_out: bool) {
+        let is_slow = timed_out || matches!(probed, Ok(Done::Probed { us, .. }) if *us > SLOW_SYNC_US);
+        self.disk_is_slow.store(is_slow, Ordering::Relaxed);
+    }
+
     /// For a probe of the server, whose deadline is `usual`.
     pub(crate) fn deadline(&self, usual: Duration) -> Duration {
         if self.is_there.load(Ordering::Relaxed) { usual * LONGER } else { usual }
     }
 
-    /// The same for the write.
+    /// The same for the write probe. Every second one stays short, because only a probe that still waits shows a backup's lock.
     pub(crate) fn deadline_of_write(&self, usual: Duration) -> Duration {
-        self.deadline(usual).min(LONGEST_WRITE).max(usual)
+        if self.last_write_was_short.fetch_not(Ordering::Relaxed) { self.deadline(usual) } else { usual }
     }
 }
-
-// === impl Prober ===
 
 impl Prober {
     pub(crate) async fn crowd(self) {
         let crowd = &self.shared.crowd;
         loop {
             crowd.late.notified().await;
-            let (mut without, mut last_mark) = (0, None);
-            while without < LOOKS {
-                without += 1;
-                let (is_crowded, mark) = self.server_activity().await.unwrap_or_default();
-                if std::mem::replace(&mut last_mark, mark) == mark && mark.is_some() {
+            let (mut calm, mut before) = (0, Sample::default());
+            while calm < CALM_SAMPLES {
+                calm += 1;
+                let sample = self.sample().await;
+                let disk = Disk { works: self.disk_works(), is_slow: crowd.disk_is_slow.load(Ordering::Relaxed) };
+                if sample.is_idle_since(before) {
                     self.shared.send(Event::Member(Box::new(Input::Stalled))).await;
-                }
-                // Readers may be a crowd while writers wait for a disk.
-                if self.disk_works() && is_crowded {
-                    without = 0;
+                } else if sample.is_saturated(before, disk) {
+                    calm = 0;
                     self.shared.send(Event::Member(Box::new(Input::Crowded))).await;
                     if !crowd.is_there.swap(true, Ordering::Relaxed) {
-                        tracing::warn!("The server responds slowly because of CPU saturation: extending the probe deadlines");
+                        tracing::warn!(
+                            "The server responds slowly because of CPU or disk saturation: extending the probe deadlines"
+                        );
                     }
                 }
+                before = sample;
                 sleep(self.usual_deadline()).await;
             }
             if crowd.is_there.swap(false, Ordering::Relaxed) {
-                tracing::info!("The server's CPU saturation has ended");
+                tracing::info!("The server's saturation has ended");
             }
         }
     }
 
-    /// The fields of [`Done::Crowd`], if the supervisor reports them.
-    async fn server_activity(&self) -> Option<(bool, Option<u64>)> {
-        let ask = async |what| self.shared.host().ask(what, self.usual_deadline()).await;
+    async fn sample(&self) -> Sample {
+        let began = Instant::now();
+        let ask = async |what| self.shared.host().ask(what, self.usual_deadline() * LONGER).await;
         if !matches!(ask(Ask::hello()).await, Ok(Done::Hello(hello)) if hello.sees_crowds) {
-            return None;
+            return Sample::default();
         }
-        let Ok(Done::Crowd { is_there, idle_mark }) = ask(Ask::Crowd).await else { return None };
-        Some((is_there, idle_mark))
+        match ask(Ask::Crowd).await {
+            Ok(Done::Crowd { is_there, idle_mark, disk_writes }) => Sample {
+                supervisor_starved: began.elapsed() > self.usual_deadline(),
+                waits_for_cpu: is_there,
+                idle_mark,
+                disk_writes,
+            },
+            _ => Sample::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LATE: Disk = Disk { works: false, is_slow: true };
+
+    fn after_writes(count: u64) -> Sample {
+        Sample { disk_writes: Some(count), ..Sample::default() }
+    }
+
+    #[test]
+    fn a_slow_disk_excuses_the_server_only_while_it_completes_writes() {
+        assert!(after_writes(9).is_saturated(after_writes(5), LATE));
+        assert!(!Sample { waits_for_cpu: true, ..after_writes(5) }.is_saturated(after_writes(5), LATE));
+        assert!(!after_writes(9).is_saturated(after_writes(5), Disk { works: true, is_slow: false }));
+    }
+
+    #[test]
+    fn a_supervisor_that_answers_late_shows_saturation() {
+        assert!(Sample { supervisor_starved: true, ..Sample::default() }.is_saturated(Sample::default(), LATE));
     }
 }

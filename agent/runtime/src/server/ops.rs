@@ -200,12 +200,12 @@ impl Operator {
 
     /// Runs one operation of the sync set.
     pub(crate) async fn run_sync(self, op: SyncOp) -> Result<Option<Position>, String> {
-        let lease = self.state.borrow().settings.lease();
+        let timeout = self.state.borrow().settings.sync_change_timeout();
         let result = match &op {
-            SyncOp::SetRule { required_acks } => self.engine.set_rule(&self.rule(*required_acks), lease).await.map(|()| None),
-            SyncOp::Confirm => self.engine.confirm_rule(lease).await.map(Some),
-            SyncOp::Exclude(member) => self.engine.exclude(*member, lease).await.map(|()| None),
-            SyncOp::Include(member) => self.engine.include(*member, lease).await.map(|()| None),
+            SyncOp::SetRule { required_acks } => self.engine.set_rule(&self.rule(*required_acks), timeout).await.map(|()| None),
+            SyncOp::Confirm => self.engine.confirm_rule(timeout).await.map(Some),
+            SyncOp::Exclude(member) => self.engine.exclude(*member, timeout).await.map(|()| None),
+            SyncOp::Include(member) => self.engine.include(*member, timeout).await.map(|()| None),
         };
         self.shared.conditions.operation(op.name(), result.as_ref().err());
         match result {

@@ -2,7 +2,7 @@
 //!
 //! | probe | period | deadline | what it shows |
 //! | --- | --- | --- | --- |
-//! | status, persistent connection | 200 ms; 500 ms if idle and healthy | 1/3 health budget | liveness, position, stream |
+//! | status, persistent connection | 200 ms; 500 ms if idle and healthy | 1/3 health budget, at most 1.5 s | liveness, position, stream |
 //! | a new connection; a full login every fifth time and after a failure | 1 s | the same | clients can connect |
 //! | a small durable write, on a primary | 1 s | the same | the disk works; waits for no replica |
 //! | a small durable write by the supervisor | 1 s | the same | the data volume has free space and works, on replicas too |
@@ -90,7 +90,7 @@ impl Prober {
     }
 
     pub(crate) fn usual_deadline(&self) -> Duration {
-        Duration::from_millis((self.state.borrow().settings.health_budget_ms / 3).max(50))
+        self.state.borrow().settings.probe_timeout()
     }
 
     /// Waits until the next look is due, for no longer than `longest`, or for news of the server.
@@ -234,7 +234,10 @@ impl Prober {
             }
             // `Tool`: the probe before this one has not returned.
             let late = matches!(&probed, Err(error) if matches!(error.fault, Fault::Timeout | Fault::Tool));
-            self.shared.disk_answers.store(!late, Ordering::Relaxed);
+            if self.shared.disk_answers.swap(!late, Ordering::Relaxed) == late {
+                self.shared.send(Event::Member(Box::new(Input::DiskProbed { stalled: late }))).await;
+            }
+            self.shared.crowd.note_disk(&probed, late);
             match probed {
                 Ok(Done::Probed { free_bytes, size_bytes, .. }) => {
                     if let Some(wal) = self.engine.wal_retention() {

@@ -217,6 +217,8 @@ impl Daemon {
             }
             match reaped {
                 Reaped::Child(pid, status) => self.note_end(pid, status),
+                // Service managers send SIGCONT when they stop a unit.
+                Reaped::Continued => self.switch.kill_if_suspended(),
                 Reaped::Alive => break false,
                 Reaped::Empty => break true,
             }

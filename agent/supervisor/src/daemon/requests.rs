@@ -8,11 +8,12 @@ use rustix::process::Signal;
 use super::children::Server;
 use super::jobs::Job;
 use super::{Daemon, WAITERS_MAX};
+use crate::block_device::BlockDevice;
 use crate::clock::Clocks;
 use crate::error::Error;
 use crate::link::{Link, Ticket};
 use crate::probe::Touch;
-use crate::protocol::{Ask, Done, Event, Hello, PROTOCOL_VERSION, Request, Start, StopMode};
+use crate::protocol::{Ask, Done, Event, Expiry, Hello, PROTOCOL_VERSION, Request, Start, StopMode};
 use crate::switch::Arm;
 use crate::worker::Task;
 
@@ -53,15 +54,14 @@ impl Daemon {
                 self.kill_all();
                 Ok(None)
             }
-            Ask::Arm { nonce, epoch, boot_ns, raw_ns, kill_budget_ms } => {
+            Ask::Arm { nonce, epoch, boot_ns, raw_ns, kill_budget_ms, expiry } => {
                 if nonce != self.nonce {
                     return Err(Error::Refused("the nonce belongs to another supervisor: send hello again".to_owned()));
                 }
                 let kill_budget = Duration::from_millis(kill_budget_ms);
-                self.switch.arm(Arm { epoch, deadline: Clocks { boot_ns, raw_ns }, kill_budget })?;
-                self.keep_canary();
-                Ok(Some(Done::Ok))
+                self.arm(Arm { epoch, deadline: Clocks { boot_ns, raw_ns }, kill_budget, expiry }).map(Some)
             }
+            Ask::Suspend { epoch } => self.switch.suspend(epoch).map(|()| Some(Done::Ok)),
             Ask::Disarm { epoch } => self.switch.disarm(epoch).map(|()| Some(Done::Ok)),
             Ask::Run(job) => self.run_job(ticket, job).map(|()| None),
             Ask::CancelJob => {
@@ -86,6 +86,7 @@ impl Daemon {
                 Some(Done::Crowd {
                     is_there: crate::cpu_saturation::is_there(server.pid),
                     idle_mark: crate::cpu_saturation::idle_mark(server.pid),
+                    disk_writes: self.device.as_ref().and_then(BlockDevice::completed_writes),
                 })
             }),
             // A backlog of large replies would end the connection that renews the lease.
@@ -96,6 +97,19 @@ impl Daemon {
             Ask::Usage => self.meter.ask(ticket).map(|()| None),
             Ask::Exit => self.exit(ticket),
         }
+    }
+
+    fn arm(&mut self, mut arm: Arm) -> Result<Done, Error> {
+        if matches!(arm.expiry, Expiry::Suspend { .. }) && !self.can_suspend() {
+            arm.expiry = Expiry::Kill;
+        }
+        let was_suspended = self.switch.state().suspension.is_some();
+        self.switch.arm(arm)?;
+        if was_suspended {
+            self.log.say("resumed the server: its lease was renewed");
+        }
+        self.keep_canary();
+        Ok(Done::Ok)
     }
 
     fn running(&self) -> Result<&Server, Error> {
@@ -133,6 +147,9 @@ impl Daemon {
             expects_spaces: true,
             sees_crowds: true,
             has_diagnostics: true,
+            can_suspend: self.can_suspend(),
+            suspended: state.suspension.is_some(),
+            expiry: state.armed.map(|arm| arm.expiry).unwrap_or_default(),
         }))
     }
 
@@ -160,6 +177,7 @@ impl Daemon {
             return Ok(Some(Done::Stopped(None)));
         }
         self.wait_for_end(ticket)?;
+        self.switch.kill_if_suspended();
         let Some(server) = &mut self.server else { return Ok(None) };
         let signal = match how {
             StopMode::Term => Signal::TERM,

@@ -41,6 +41,14 @@ pub enum Ask {
         raw_ns: u64,
         /// The kill starts this much before the deadline, so that the tree is empty at the deadline, ms.
         kill_budget_ms: u64,
+        /// What happens at the deadline. Older supervisors ignore this and kill.
+        #[serde(default)]
+        expiry: Expiry,
+    },
+    /// Suspends the server now, as [`Expiry::Suspend`] does at the deadline.
+    Suspend {
+        /// The epoch that the switch is armed for.
+        epoch: u64,
     },
     /// Disarms for this epoch. Only after the server was fenced (read-only) or stopped.
     Disarm {
@@ -89,6 +97,23 @@ pub enum Ask {
     Usage,
     /// Stops the supervisor itself: refused while the server runs.
     Exit,
+}
+
+/// How the supervisor fences the server when the lease expires.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Expiry {
+    /// SIGKILL for all server processes.
+    #[default]
+    Kill,
+    /// SIGSTOP for all server processes. The next [`Ask::Arm`] of the same epoch resumes them.
+    Suspend {
+        /// The server is killed after it has been suspended for this long.
+        limit_ms: u64,
+    },
+    /// No fencing. Safe only while no other member can be promoted.
+    Ignore,
 }
 
 /// How to stop.

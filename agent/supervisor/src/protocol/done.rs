@@ -98,6 +98,9 @@ pub enum Done {
         /// Set while nothing of the server runs. The same number twice: it has made no progress. Older supervisors never set it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         idle_mark: Option<u64>,
+        /// Writes that the data volume's block device has completed, if it has one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        disk_writes: Option<u64>,
     },
     /// To `Usage`.
     Usage(Usage),
@@ -143,6 +146,15 @@ pub struct Hello {
     /// Whether it knows [`super::Ask::Log`] and [`super::Ask::Usage`].
     #[serde(default)]
     pub has_diagnostics: bool,
+    /// Whether it can suspend the server. Otherwise [`super::Expiry::Suspend`] kills.
+    #[serde(default)]
+    pub can_suspend: bool,
+    /// Whether the server is suspended.
+    #[serde(default)]
+    pub suspended: bool,
+    /// What the switch does at its deadline.
+    #[serde(default)]
+    pub expiry: super::Expiry,
 }
 
 /// The resources of the server and of the jobs beside it.

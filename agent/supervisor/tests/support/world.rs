@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use regent_supervisor::protocol::{Ask, Done, Event, Exited, Hello, PROTOCOL_VERSION, Request, Start};
+use regent_supervisor::protocol::{Ask, Done, Event, Exited, Expiry, Hello, PROTOCOL_VERSION, Request, Start};
 use regent_testkit::assert_in_time;
 
 /// Longest wait for anything.
@@ -230,10 +230,14 @@ impl Agent {
     }
 
     pub fn arm(&mut self, epoch: u64, after: Duration, budget_ms: u64) -> Result<Done, String> {
+        self.arm_to(Expiry::Kill, epoch, after, budget_ms)
+    }
+
+    pub fn arm_to(&mut self, expiry: Expiry, epoch: u64, after: Duration, budget_ms: u64) -> Result<Done, String> {
         let (boot_ns, raw_ns) = regent_supervisor::now_ns();
         let ns = u64::try_from(after.as_nanos()).unwrap();
         let nonce = self.hello.nonce;
-        self.ask(Ask::Arm { nonce, epoch, boot_ns: boot_ns + ns, raw_ns: raw_ns + ns, kill_budget_ms: budget_ms })
+        self.ask(Ask::Arm { nonce, epoch, boot_ns: boot_ns + ns, raw_ns: raw_ns + ns, kill_budget_ms: budget_ms, expiry })
     }
 
     pub fn exited(&mut self) -> Exited {

@@ -20,8 +20,8 @@ impl LeaseModel {
         self.start_early_round(state, steps);
         // A sole voter is its own leader, and replaces only a primary that has vacated its epoch.
         if state.agreed.others_vote {
-        self.elect(state, steps);
-        begin_replacement(state, steps);
+            self.elect(state, steps);
+            begin_replacement(state, steps);
         }
         self.cancel_replacement(state, steps);
         self.shorten(state, steps);

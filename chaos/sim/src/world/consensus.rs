@@ -185,6 +185,9 @@ impl World {
         settings.acknowledge = if self.options.memory { Acknowledge::Memory } else { Acknowledge::Disk };
         settings.sync.degrade_after_ms = 800;
         settings.sync.evict_after_ms = 2000;
+        if self.options.stall_tolerance_ms > 0 {
+            settings = settings.with_stall_tolerance(self.options.stall_tolerance_ms);
+        }
         let created =
             Created { name: "sim".to_owned(), cluster_id: "sim".to_owned(), generation: 1, engine: self.options.engine };
         Command::Create { created, settings, members }

@@ -1,6 +1,7 @@
 //! Writes and their acknowledgements, opening and closing, start and end of server processes.
 
 use regent_core::Epoch;
+use regent_core::member::Fence;
 use regent_core::settings::Durability;
 
 use super::{World, id_of};
@@ -140,6 +141,7 @@ impl World {
             attached: std::collections::BTreeMap::new(),
             open: false,
             hung_until: 0,
+            suspended: false,
         });
         self.log(node, "server", || "runs".to_owned());
     }
@@ -155,6 +157,10 @@ impl World {
         // A known limit: who is just being promoted would be the only one that may take over, and nobody could help it.
         let promoted = self.nodes[node].record.promoted;
         let ended = self.nodes[node].server.process.take();
+        if let Some(supervisor) = &mut self.nodes[node].supervisor {
+            supervisor.fence = Fence::Kill;
+        }
+        self.coverage.note("servers ended");
         let closes = ended.is_some_and(|process| match process.writable {
             Some(epoch) => promoted == Some(epoch),
             None => process.receiver.is_some(),

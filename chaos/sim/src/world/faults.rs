@@ -17,6 +17,9 @@ use crate::options::Maintenance;
 impl World {
     /// Faults happen from now until `until`.
     pub fn disturb(&mut self, until: Micros) {
+        if self.options.stalls_only {
+            return self.stall_repeatedly(until);
+        }
         self.calm = false;
         match self.options.maintenance {
             Some(Maintenance::QuorumLoss) => self.plan_quorum_loss(),
@@ -159,7 +162,7 @@ impl World {
     }
 
     /// Agent, supervisor and server stand still; one clock may stand still with them. The supervisor runs before the server.
-    fn freeze_machine(&mut self, node: usize, time: Micros) {
+    pub(super) fn freeze_machine(&mut self, node: usize, time: Micros) {
         let machine = &mut self.nodes[node];
         let until = machine.paused_until.max(machine.supervisor_paused_until).max(self.now + time);
         machine.paused_until = until;
@@ -167,6 +170,8 @@ impl World {
         if let Some(process) = &mut machine.server.process {
             process.hung_until = process.hung_until.max(until + 5 * MS);
         }
+        let incarnation = machine.incarnation;
+        self.after(time, move |world| world.member_in(node, incarnation, Input::AgentResumed));
         if self.random.chance(50) {
             self.after(time, move |world| world.nodes[node].clock.suspended += time);
         }
@@ -185,8 +190,11 @@ impl World {
                     _ => Acknowledge::Disk,
                 };
                 let settings = Settings { sync, durability, acknowledge, ..Settings::fast() };
+                let tolerant = settings.clone().with_stall_tolerance(1000);
                 let lease_ms = if self.random.chance(50) { 1000 } else { 1400 };
-                Command::SetSettings { settings: Settings { lease_ms, ..settings } }
+                Command::SetSettings {
+                    settings: if self.random.chance(25) { tolerant } else { Settings { lease_ms, ..settings } },
+                }
             }
             1 => {
                 let node = self.random.below(self.nodes.len());

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use regent_core::member::{Input, Member, MemberConfig};
+use regent_core::member::{Fence, Input, Member, MemberConfig};
 use regent_core::{Deadline, Epoch, Nonce};
 
 use super::{World, id_of};
@@ -19,7 +19,8 @@ impl World {
             return;
         }
         let nonce = Nonce(self.random.number());
-        self.nodes[node].supervisor = Some(Supervisor { nonce, armed: None, newest: Epoch(0), fired: Epoch(0) });
+        self.nodes[node].supervisor =
+            Some(Supervisor { nonce, armed: None, newest: Epoch(0), fired: Epoch(0), fence: Fence::Kill });
         self.log(node, "supervisor", || "runs".to_owned());
         if let Some(incarnation) = self.nodes[node].agent.as_ref().map(|agent| agent.incarnation) {
             self.connect(node, incarnation);
@@ -80,6 +81,8 @@ impl World {
             self.coverage.note("servers adopted");
         }
         let empty = !self.nodes[node].server.data.initialised;
+        let (can_suspend, suspended) = (!self.options.old_supervisors, self.is_suspended(node));
+        self.member_in(node, incarnation, Input::Switch { can_suspend, suspended, exempt: supervisor.fence == Fence::Never });
         let input = Input::SupervisorUp { nonce: supervisor.nonce, running, armed: supervisor.armed, empty };
         self.member_in(node, incarnation, input);
     }
@@ -138,22 +141,32 @@ impl World {
         }
     }
 
-    pub(super) fn arm(&mut self, node: usize, incarnation: u64, nonce: Nonce, epoch: Epoch, deadline: Deadline) {
+    pub(super) fn arm(
+        &mut self,
+        node: usize,
+        incarnation: u64,
+        nonce: Nonce,
+        (epoch, deadline): (Epoch, Deadline),
+        fence: Fence,
+    ) {
         let paused = self.nodes[node].supervisor_paused_until;
         if paused > self.now {
-            self.after(paused - self.now, move |world| world.arm(node, incarnation, nonce, epoch, deadline));
+            self.after(paused - self.now, move |world| world.arm(node, incarnation, nonce, (epoch, deadline), fence));
             return;
         }
         let now = self.nodes[node].clock.read(self.now);
-        let budget = self.kill_budget();
+        let (budget, is_suspended) = (self.kill_budget(), self.is_suspended(node));
+        let fence = if self.is_off(Control::ExemptBesideOtherVoters) { Fence::Never } else { fence };
         let Some(supervisor) = self.nodes[node].supervisor.as_mut().filter(|supervisor| supervisor.nonce == nonce) else {
             return;
         };
-        let ok = epoch >= supervisor.newest && epoch > supervisor.fired && deadline.left_for_holder(now) > budget;
+        let is_current = epoch == supervisor.newest || (epoch > supervisor.newest && !is_suspended);
+        let ok = is_current && epoch > supervisor.fired && deadline.left_for_holder(now) > budget;
         if ok {
-            supervisor.newest = epoch;
+            (supervisor.newest, supervisor.fence) = (epoch, fence);
             let later = supervisor.armed.filter(|(of, _)| *of == epoch).map_or(deadline, |(_, old)| old.later(deadline));
             supervisor.armed = Some((epoch, later));
+            self.resume(node);
             self.watch_switch(node, nonce, epoch, later);
         }
         let delay = self.random.within(50, MS);
@@ -165,6 +178,9 @@ impl World {
             && supervisor.armed.is_some_and(|(of, _)| of == epoch)
         {
             supervisor.armed = None;
+            if self.is_suspended(node) {
+                self.fire(node, epoch);
+            }
         }
     }
 
@@ -191,11 +207,19 @@ impl World {
             if world.options.control == Some(Control::SwitchDoesNotFire) {
                 return;
             }
-            supervisor.armed = None;
-            supervisor.fired = epoch;
-            world.coverage.note("switch fired");
-            world.log(node, "switch", || format!("fires for {epoch}"));
-            world.stop_process(node);
+            match supervisor.fence {
+                Fence::Never => {}
+                Fence::Suspend => world.suspend(node, epoch),
+                _ => world.fire(node, epoch),
+            }
         });
+    }
+
+    pub(super) fn fire(&mut self, node: usize, epoch: Epoch) {
+        let Some(supervisor) = &mut self.nodes[node].supervisor else { return };
+        (supervisor.armed, supervisor.fired) = (None, epoch);
+        self.coverage.note("switch fired");
+        self.log(node, "switch", || format!("fires for {epoch}"));
+        self.stop_process(node);
     }
 }

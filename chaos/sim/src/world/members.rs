@@ -29,8 +29,10 @@ impl World {
             Output::Arm { epoch, deadline } => {
                 let Some(nonce) = self.nodes[node].supervisor.map(|supervisor| supervisor.nonce) else { return };
                 let delay = self.random.within(50, 1500);
-                self.after(delay, move |world| world.arm(node, incarnation, nonce, epoch, deadline));
+                let Some(fence) = self.nodes[node].agent.as_ref().map(|agent| agent.member.fence()) else { return };
+                self.after(delay, move |world| world.arm(node, incarnation, nonce, (epoch, deadline), fence));
             }
+            Output::Suspend { epoch } => self.after(50, move |world| world.suspend_asked(node, epoch)),
             Output::Disarm { epoch } => {
                 let delay = self.random.within(50, 1500);
                 self.after(delay, move |world| world.disarm(node, epoch));

@@ -56,7 +56,8 @@ impl World {
         let alive = known.is_some_and(|attached| attached.connection == connection);
         let passes = self.network.connects(receiver.upstream, node);
         let hears = alive && passes && upstream.answers(self.now);
-        let broken = (passes && !alive) || self.now.saturating_sub(receiver.heard) > BROKEN_AFTER;
+        let timeout = BROKEN_AFTER.max(4 * self.raft.newest().settings.replication_heartbeat_ms() * MS);
+        let broken = (passes && !alive) || self.now.saturating_sub(receiver.heard) > timeout;
         let now = self.now;
         if let Some(receiver) = self.nodes[node].server.process.as_mut().and_then(|process| process.receiver.as_mut()) {
             if hears {

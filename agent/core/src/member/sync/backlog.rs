@@ -137,6 +137,7 @@ mod tests {
 
     fn report(held: u64, lag_ms: u64) -> PeerSummary {
         PeerSummary {
+            stalled: false,
             member: B,
             age_ms: 0,
             sync_version: 1,

@@ -49,7 +49,7 @@ impl Member {
     /// Too few replicas could acknowledge for too long: commit `Degraded`, then release.
     pub(super) fn degrade_in_time(&mut self, now: Clocks, set: BTreeSet<MemberId>, required: u32) {
         let stalled = self.sync.stalled_since;
-        let since = *self.sync.too_few_since.get_or_insert_with(|| stalled.unwrap_or(now));
+        let since = self.sync.too_few_since.get_or_insert_with(|| stalled.unwrap_or(now)).or_later(self.sync.excused);
         let alone = !self.sync.accompanied && self.state.primary.as_ref().is_some_and(|primary| primary.alone);
         let patience = Duration::from_millis(if alone { 0 } else { self.state.settings.sync.degrade_after_ms });
         if now.at_least_since(since) >= patience && self.state.settings.durability == Durability::Sync && required > 0 {

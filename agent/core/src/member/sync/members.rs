@@ -171,7 +171,7 @@ impl Member {
         self.state.databases().filter(|(id, _)| *id != self.config.id && knocks(*id)).count()
     }
 
-    pub(super) fn others(&self) -> BTreeSet<MemberId> {
+    pub(in crate::member) fn others(&self) -> BTreeSet<MemberId> {
         self.state.databases().map(|(id, _)| id).filter(|id| *id != self.config.id).collect()
     }
 }

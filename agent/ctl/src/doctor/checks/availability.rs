@@ -57,6 +57,22 @@ pub(super) fn quorum(facts: &Facts, view: &ClusterView) -> Verdicts {
     }])
 }
 
+pub(super) fn timings(facts: &Facts, _view: &ClusterView) -> Verdicts {
+    let Some(settings) = facts.members().find_map(|member| facts.of(member, |agent| &agent.settings).ok()) else {
+        return Ok(vec![skipped("no member reported the cluster's settings")]);
+    };
+    Ok(vec![match settings.stall_tolerance_ms {
+        0 => warning(
+            format!(
+                "no stall tolerance is set: a primary whose host stalls for {} ms is replaced",
+                settings.silence().as_millis()
+            ),
+            "Upgrade all agents, then run `regentctl config set stall_tolerance_ms=5000`.",
+        ),
+        ms => ok(format!("the primary rides through stalls of {ms} ms")),
+    }])
+}
+
 pub(super) fn failover(facts: &Facts, view: &ClusterView) -> Verdicts {
     let replicas: Vec<_> = facts.members().filter(|member| !is_witness(member) && Some(member.id) != view.primary).collect();
     Ok(vec![match view.sync.mode {

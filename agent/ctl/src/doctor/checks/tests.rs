@@ -50,7 +50,7 @@ fn cluster(change: impl FnOnce(&mut ClusterView)) -> Facts {
         cluster: Ok(view.clone()),
         own: Ok(OwnStatus { member: member.clone(), build: Build { version: "1.0.0".to_owned() } }),
         clock: Ok(ClockOffset::default()),
-        settings: Ok(Settings::default()),
+        settings: Ok(Settings::default().with_stall_tolerance(5000)),
         backups: Ok(backups.clone()),
         router: Ok(RouterPorts::default()),
     };
@@ -94,7 +94,7 @@ fn two_servers_and_a_witness_survive_a_loss_unless_durability_is_strict() {
     });
     facts.agents[2].backups = Err(Missing::NotReported);
     assert_problems(&facts, "");
-    facts.agents[1].settings = Ok(Settings { durability: Durability::Strict, ..Settings::default() });
+    facts.agents[1].settings = Ok(Settings { durability: Durability::Strict, ..Settings::default().with_stall_tolerance(5000) });
     assert_problems(&facts, "Warning failover");
 }
 

@@ -19,7 +19,7 @@ impl Runtime {
     /// To the leader: this agent's own coordinator, or another's.
     pub(super) fn renew(&mut self, mut renew: Box<Renew>) {
         renew.report.rejoin = self.shared.rejoin();
-        renew.report.election_max_ms = self.config.settings.election_max_ms();
+        renew.report.election_max_ms = self.shared.consensus().timings().election_max_ms;
         renew.report.wall_ms = clock::wall_ms();
         self.complete(&mut renew.report);
         if self.coordinator.is_some() {

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use regent_core::member::Fence;
+use regent_core::settings::SUSPENSION_LIMIT;
 use regent_core::{Clocks, Deadline, Epoch, member};
-use regent_supervisor::protocol::Ask;
+use regent_supervisor::protocol::{Ask, Expiry};
 use tokio::sync::mpsc;
 
 use super::ASK;
@@ -14,6 +16,7 @@ use crate::shared::Shared;
 /// What goes to the dead-man's switch.
 pub(crate) enum SwitchRequest {
     Arm { epoch: Epoch, deadline: Deadline, ask: Box<Ask> },
+    Suspend(Epoch),
     Disarm(Epoch),
 }
 
@@ -25,7 +28,12 @@ impl Runtime {
         let kill_budget_ms = self.member.state().settings.kill_budget_ms;
         let ns = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let Deadline(Clocks { boot, raw }) = deadline;
-        let ask = Ask::Arm { nonce: nonce.0, epoch: epoch.0, boot_ns: ns(boot), raw_ns: ns(raw), kill_budget_ms };
+        let expiry = match self.member.fence() {
+            Fence::Never => Expiry::Ignore,
+            Fence::Suspend => Expiry::Suspend { limit_ms: SUSPENSION_LIMIT.as_secs() * 1000 },
+            _ => Expiry::Kill,
+        };
+        let ask = Ask::Arm { nonce: nonce.0, epoch: epoch.0, boot_ns: ns(boot), raw_ns: ns(raw), kill_budget_ms, expiry };
         self.switch(SwitchRequest::Arm { epoch, deadline, ask: Box::new(ask) });
     }
 
@@ -40,6 +48,10 @@ impl Runtime {
 /// Hands deadlines to the supervisor, one after the other.
 pub(crate) async fn drive_switch(shared: Arc<Shared>, mut asks: mpsc::Receiver<SwitchRequest>) {
     while let Some(ask) = asks.recv().await {
+        // A slow supervisor must get the newest deadline next, not a backlog of old ones.
+        if matches!(ask, SwitchRequest::Arm { .. }) && !asks.is_empty() {
+            continue;
+        }
         match ask {
             SwitchRequest::Arm { epoch, deadline, ask } => {
                 let result = shared.host().ask(*ask, ASK).await;
@@ -48,6 +60,12 @@ pub(crate) async fn drive_switch(shared: Arc<Shared>, mut asks: mpsc::Receiver<S
                 }
                 let input = member::Input::Armed { epoch, deadline, ok: result.is_ok() };
                 shared.send(Event::Member(Box::new(input))).await;
+            }
+            SwitchRequest::Suspend(epoch) => {
+                tracing::warn!(%epoch, "Suspending the server: its lease was not renewed");
+                if let Err(error) = shared.host().ask(Ask::Suspend { epoch: epoch.0 }, ASK).await {
+                    tracing::warn!(%epoch, %error, "The supervisor did not suspend the server. It fences it at the lease deadline");
+                }
             }
             SwitchRequest::Disarm(epoch) => {
                 if let Err(error) = shared.host().ask(Ask::Disarm { epoch: epoch.0 }, ASK).await {

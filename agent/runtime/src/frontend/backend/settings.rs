@@ -39,7 +39,7 @@ impl AgentBackend {
     }
 
     /// Refuses a setting while any member's agent `is_older` than it, or is not heard.
-    async fn check_known(&self, is_older: impl Fn(&MemberView) -> bool) -> Result<(), ActError> {
+    pub(super) async fn check_known(&self, is_older: impl Fn(&MemberView) -> bool) -> Result<(), ActError> {
         let members = self.told_cluster().await.members;
         let untold: Vec<&str> = members.iter().filter(|view| is_older(view)).map(|view| view.name.as_str()).collect();
         if untold.is_empty() {

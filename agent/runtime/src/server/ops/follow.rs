@@ -66,7 +66,7 @@ impl Operator {
             members: state.databases().map(|(id, _)| id).collect(),
             required_acks: state.wanted_acks(),
             primary_position,
-            heartbeat_ms: (state.settings.lease_ms / 6).max(100),
+            heartbeat_ms: state.settings.replication_heartbeat_ms(),
             superseded,
         };
         self.engine.wire().go_by_number(by_number.then_some(primary));

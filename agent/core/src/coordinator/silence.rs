@@ -1,0 +1,114 @@
+//! Decides when a primary whose agent does not report counts as lost.
+//!
+//! | evidence | meaning | wait |
+//! | --- | --- | --- |
+//! | the replication connections were closed | the processes died | one missed renewal |
+//! | nobody hears anything | a stall or a lost host | the stall tolerance |
+//! | replicas still hear the server | only the agent is down | until the agent could have restarted |
+
+use std::time::Duration;
+
+use super::Coordinator;
+use crate::ids::{Epoch, MemberId};
+use crate::message::{Report, Role};
+use crate::state::AppointReason;
+use crate::time::Clocks;
+
+/// A host can fail a renewal interval after its last renewal, and replicas date their last message only roughly. A message that
+/// is later than this shows that the server has outlived its agent.
+const OUTLIVED: Duration = Duration::from_millis(1500);
+
+/// What the coordinator has heard in the newest epoch.
+#[derive(Debug, Default)]
+pub(super) struct SignsOfLife {
+    /// The primary's last lease request, granted or not.
+    agent: Option<Clocks>,
+    /// The last message that a replica received from the primary's server.
+    server: Option<Clocks>,
+    /// When the coordinator last heard too few members to blame the primary for its silence.
+    isolated: Option<Clocks>,
+}
+
+impl Coordinator {
+    pub(super) fn note_signs_of_life(&mut self, now: Clocks, from: MemberId, lease_for: Option<Epoch>, report: &Report) {
+        if lease_for.is_some_and(|epoch| self.state.names(from, epoch)) {
+            self.signs_of_life.agent = Some(now);
+        } else if let Some(receiver) = report.receiver.filter(|receiver| receiver.connected && report.epoch == self.state.epoch) {
+            let heard = now.minus(Duration::from_millis(receiver.silent_ms));
+            self.signs_of_life.server = Some(heard.or_later(self.signs_of_life.server));
+        }
+    }
+
+    /// Runs before each event, so the first report after a common stall does not hide that stall.
+    pub(super) fn note_isolation(&mut self, now: Clocks) {
+        let admitted = self.state.directories.keys().filter(|id| !self.state.retiring.contains(id)).count();
+        let others = || self.seen.iter().filter(|(id, _)| **id != self.me && !self.state.retiring.contains(id));
+        // A leader with a quorum hears at least this many, even if one admitted member is not a voter yet.
+        let needed = (admitted.saturating_sub(1) / 2).max(1).min(others().count());
+        if others().filter(|(_, seen)| self.is_fresh(now, seen)).count() < needed {
+            self.signs_of_life.isolated = Some(now);
+        }
+    }
+
+    pub(super) fn silent(&mut self, now: Clocks, member: MemberId, epoch: Epoch) -> Option<(AppointReason, String)> {
+        let granted = self.renewed.filter(|(of, _)| *of == epoch).map_or(self.elected_at, |(_, at)| at);
+        let last = granted.or_later(self.signs_of_life.agent).or_later(self.signs_of_life.isolated);
+        let silence = now.at_least_since(last);
+        let is_deserted = self.is_deserted(now, member, epoch);
+        let patience = self.silence_patience(last, is_deserted);
+        if silence <= patience || self.reads.values().any(|read| read.epoch == epoch) {
+            return None;
+        }
+        let settings = &self.state.settings;
+        let corroborated = patience + Duration::from_millis(settings.failover.corroboration_ms);
+        let limit = corroborated.max(settings.agent_restart_timeout().unwrap_or_default());
+        let ms = silence.as_millis();
+        if !is_deserted && silence < limit && self.replicas_hear(now, member, last) {
+            self.status = format!("{member} has been unreachable for {ms} ms, but replicas still receive from its server");
+            return None;
+        }
+        Some((AppointReason::Silent, format!("{member} was unreachable for {ms} ms")))
+    }
+
+    fn silence_patience(&self, last: Clocks, is_deserted: bool) -> Duration {
+        let settings = &self.state.settings;
+        let is_new_leader = last == self.elected_at;
+        match (is_deserted, settings.silence_timeout()) {
+            // Every member renews at once when it learns of a new leader.
+            (true, _) if is_new_leader => settings.renew_interval(),
+            (true, _) => settings.silence_of_deserted(),
+            (false, Some(timeout)) => timeout,
+            (false, None) if is_new_leader => settings.silence() * 2,
+            (false, None) => settings.silence(),
+        }
+    }
+
+    /// Whether the primary's server is alive, although its agent was `last` heard some time ago.
+    fn replicas_hear(&self, now: Clocks, primary: MemberId, last: Clocks) -> bool {
+        let settings = &self.state.settings;
+        if let Some(timeout) = settings.silence_timeout() {
+            return self
+                .signs_of_life
+                .server
+                .is_some_and(|at| at.at_least_since(last) > OUTLIVED && now.at_least_since(at) <= timeout);
+        }
+        let mut receivers = self.reports_of_others(now, primary).filter_map(|report| report.receiver);
+        receivers.any(|receiver| receiver.connected && Duration::from_millis(receiver.silent_ms) < settings.silence())
+    }
+
+    /// Whether the connections of all reporting replicas were closed. Processes that die close them. A host or a network that
+    /// stalls lets them time out.
+    fn is_deserted(&self, now: Clocks, primary: MemberId, epoch: Epoch) -> bool {
+        let follows = |report: &&Report| report.role == Role::Replica && !report.wants_reclone && report.epoch == epoch;
+        let replicas = || self.reports_of_others(now, primary).filter(follows).filter(|report| report.receiver.is_some());
+        // Older agents do not tell the two apart, and without a tolerance the wait ends before any timeout.
+        let was_closed = |report: &Report| report.stream_closed || !self.state.settings.tolerates_stalls();
+        replicas().next().is_some()
+            && replicas().all(was_closed)
+            && replicas().filter_map(|report| report.receiver).all(|receiver| !receiver.connected)
+    }
+
+    fn reports_of_others(&self, now: Clocks, primary: MemberId) -> impl Iterator<Item = &Report> {
+        self.seen.keys().filter(move |id| **id != primary).filter_map(move |id| self.fresh_report(now, *id))
+    }
+}

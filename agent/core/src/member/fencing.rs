@@ -1,0 +1,141 @@
+//! Fences a primary that cannot renew its lease, by the gentlest means that keeps a single writer.
+//!
+//! ```text
+//!   serving ── no renewal ──► suspended ── lease of the same epoch ──► serving, with its sessions
+//!                                 └── replaced, or too long ──► killed
+//! ```
+
+use std::time::Duration;
+
+use super::{Member, Op, Output};
+use crate::ids::Epoch;
+use crate::time::{Clocks, Deadline};
+
+/// After this many renewal intervals without a grant, the primary may have lost the quorum.
+const MISSED_RENEWALS: u32 = 3;
+
+/// What the supervisor does when the lease expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Fence {
+    /// It kills the server.
+    Kill,
+    /// It suspends the server, for at most [`crate::settings::SUSPENSION_LIMIT`].
+    Suspend,
+    /// Nothing. A sole voter has no rival.
+    Never,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Fencing {
+    can_suspend: bool,
+    suspended: bool,
+    /// When the last grant arrived, or this agent took over the server.
+    confirmed: Option<Clocks>,
+    /// Since when the coordinator has denied the lease because it is replacing this primary.
+    denied: Option<Clocks>,
+    /// The last grant was for a sole voter.
+    sole_voter: bool,
+    /// The switch may be ignoring its deadline, until it has accepted a later one than this.
+    exempt: Option<Deadline>,
+}
+
+impl Fencing {
+    pub(super) fn learn(&mut self, can_suspend: bool, suspended: bool, exempt: bool) {
+        (self.can_suspend, self.suspended) = (can_suspend, suspended);
+        self.exempt = self.exempt.or_else(|| exempt.then(|| Deadline(Clocks::default())));
+    }
+
+    pub(super) fn adopted(&mut self, now: Clocks) {
+        self.confirmed = Some(now);
+    }
+
+    /// The [`Output::Arm`] that follows resumes a suspended server.
+    pub(super) fn granted(&mut self, now: Clocks, deadline: Deadline, sole_voter: bool) {
+        (self.confirmed, self.denied, self.suspended, self.sole_voter) = (Some(now), None, false, sole_voter);
+        self.exempt = sole_voter.then_some(deadline).or(self.exempt);
+    }
+
+    pub(super) fn denied(&mut self, now: Clocks) {
+        self.denied.get_or_insert(now);
+    }
+
+    pub(super) fn armed(&mut self, deadline: Deadline) {
+        self.exempt.take_if(|exempt| deadline.0.raw > exempt.0.raw);
+    }
+}
+
+impl Member {
+    /// The action that goes with the latest [`Output::Arm`].
+    #[must_use]
+    pub fn fence(&self) -> Fence {
+        match self.fencing {
+            Fencing { sole_voter: true, .. } => Fence::Never,
+            Fencing { can_suspend: true, .. } => Fence::Suspend,
+            _ => Fence::Kill,
+        }
+    }
+
+    /// Whether the server is suspended until its lease is renewed.
+    #[must_use]
+    pub fn is_suspended(&self) -> bool {
+        self.fencing.suspended && self.live_epoch().is_some()
+    }
+
+    /// Whether a sole voter may let another member vote. Its supervisor must enforce the lease again first.
+    #[must_use]
+    pub fn may_add_voter(&self) -> bool {
+        let may_be_writable = self.record.appointed.is_some_and(|(epoch, _)| epoch > self.record.vacated);
+        let may_be_exempt = self.fencing.exempt.is_some() || self.supervisor.is_none();
+        self.state.members.len() > 1 && !(may_be_writable && may_be_exempt)
+    }
+
+    pub(crate) fn misses_renewals(&self, now: Clocks) -> bool {
+        self.unconfirmed_for(now) > self.state.settings.renew_interval() * MISSED_RENEWALS
+    }
+
+    /// Whether a successor may serve by now, so that reads here could be stale. The rest of the lease is for an agent restart.
+    pub(super) fn is_cut_off(&self, now: Clocks) -> bool {
+        self.state.settings.tolerates_stalls() && self.unconfirmed_for(now) > self.state.settings.quorum_timeout()
+    }
+
+    fn unconfirmed_for(&self, now: Clocks) -> Duration {
+        self.fencing.confirmed.map_or(Duration::ZERO, |at| now.at_most_since(at))
+    }
+
+    pub(super) fn watch_lease(&mut self, now: Clocks) {
+        let Some(epoch) = self.live_epoch() else {
+            self.give_back(now);
+            return;
+        };
+        let settings = &self.state.settings;
+        let is_replaced =
+            self.fencing.denied.is_some_and(|at| now.at_least_since(at) > settings.renew_interval() * MISSED_RENEWALS);
+        if self.fencing.exempt.is_some() && !is_replaced {
+            return;
+        }
+        let has_lease = self.lease_fits(epoch, now);
+        if self.fencing.can_suspend && self.is_serving() && !is_replaced {
+            if (self.is_cut_off(now) || !has_lease) && !std::mem::replace(&mut self.fencing.suspended, true) {
+                self.out.push_back(Output::Suspend { epoch });
+            }
+        } else if !has_lease || (is_replaced && self.is_serving()) {
+            self.fence_for_good(now, epoch);
+        }
+    }
+
+    /// Blocks writes first if there is time for it. The kill follows in any case.
+    fn fence_for_good(&mut self, now: Clocks, epoch: Epoch) {
+        let kill_budget = Duration::from_millis(self.state.settings.kill_budget_ms);
+        let has_time = self.holder.left(epoch, now) > kill_budget && !self.fencing.suspended;
+        match self.op.as_ref().map(|running| &running.op) {
+            Some(Op::SoftFence) if has_time => {}
+            None if has_time && self.is_serving() => {
+                self.announce(epoch, false);
+                self.trouble = "fencing itself: the lease could not be renewed".to_owned();
+                self.start_op(now, Op::SoftFence);
+            }
+            _ => self.doom("the lease expired"),
+        }
+    }
+}

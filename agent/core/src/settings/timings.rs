@@ -1,0 +1,169 @@
+//! The timings that follow from the settings.
+//!
+//! With a stall tolerance, agents report as often as with the classic 3 s lease, so proof of a failure is acted on as quickly.
+//! Only the waits on silence grow. Without one, every timing is a fraction of the lease.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use super::{Durability, Settings, UnsafeSettings};
+use crate::time::with_margin;
+
+/// `stall_tolerance_ms` of a new cluster.
+pub const DEFAULT_STALL_TOLERANCE_MS: u64 = 5000;
+/// A suspended server is killed after this long. It covers 30 s without a quorum and the election that follows.
+pub const SUSPENSION_LIMIT: Duration = Duration::from_secs(40);
+/// The settings that `stall_tolerance_ms` determines unless they are given.
+pub const DERIVED_TIMINGS: [&str; 5] = ["lease_ms", "rpc_timeout_ms", "stop_budget_ms", "kill_budget_ms", "health_budget_ms"];
+
+pub(super) const CLASSIC_LEASE_MS: u64 = 3000;
+const TOLERANCES_MS: RangeInclusive<u64> = 1000..=120_000;
+/// Added to the tolerance: the last renewal precedes a stall, and the next one follows it.
+const RENEWAL_MARGIN_MS: u64 = 1200;
+/// Added to the tolerance: the same, and time to fence.
+const FENCING_MARGIN_MS: u64 = 2000;
+/// Added to the tolerance: time for the primary's agent to restart.
+const RESTART_MARGIN_MS: u64 = 10_000;
+/// Added to the tolerance: time for the server to work off what queued up during a stall.
+const PROBE_MARGIN_MS: u64 = 1000;
+/// MySQL and MariaDB probes wait 2 s for a lock. They must time out first, or the agent cannot see what blocks them.
+const PROBE_TIMEOUT_MAX_MS: u64 = 1500;
+
+impl Settings {
+    /// These settings with a new `stall_tolerance_ms`, and the timings that follow from it.
+    #[must_use]
+    pub fn with_stall_tolerance(self, stall_tolerance_ms: u64) -> Self {
+        let Self { lease_ms, rpc_timeout_ms, stop_budget_ms, kill_budget_ms, health_budget_ms, .. } = Self::default();
+        let classic =
+            Self { stall_tolerance_ms, lease_ms, rpc_timeout_ms, stop_budget_ms, kill_budget_ms, health_budget_ms, ..self };
+        if stall_tolerance_ms == 0 {
+            return classic;
+        }
+        // Only an `async` failover waits for the lease. Otherwise the frozen replicas fence the old primary.
+        let margin_ms = if classic.durability == Durability::Async { FENCING_MARGIN_MS } else { RESTART_MARGIN_MS };
+        Self {
+            lease_ms: stall_tolerance_ms.saturating_add(margin_ms),
+            rpc_timeout_ms: (stall_tolerance_ms / 5).clamp(rpc_timeout_ms, 5000),
+            health_budget_ms: stall_tolerance_ms.saturating_add(PROBE_MARGIN_MS),
+            ..classic
+        }
+    }
+
+    pub(super) fn check_tolerance(&self) -> Result<(), UnsafeSettings> {
+        let (value, least, most) = (self.stall_tolerance_ms, *TOLERANCES_MS.start(), *TOLERANCES_MS.end());
+        match value {
+            0 => Ok(()),
+            _ if !TOLERANCES_MS.contains(&value) => Err(UnsafeSettings::ToleranceOutOfRange { value, least, most }),
+            _ if self.lease() < self.quorum_timeout() => {
+                Err(UnsafeSettings::TooShort { name: "lease_ms", value: self.lease_ms, least: value + FENCING_MARGIN_MS })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn tolerates_stalls(&self) -> bool {
+        self.stall_tolerance_ms > 0
+    }
+
+    fn tolerance_plus(&self, margin_ms: u64) -> Option<Duration> {
+        self.tolerates_stalls().then(|| Duration::from_millis(self.stall_tolerance_ms.saturating_add(margin_ms)))
+    }
+
+    /// The Raft timings are fractions of this. Elections stay short, because a crash may have to wait for one.
+    fn raft_base_ms(&self) -> u64 {
+        if self.tolerates_stalls() { (self.stall_tolerance_ms / 5 * 3).clamp(CLASSIC_LEASE_MS, 15_000) } else { self.lease_ms }
+    }
+
+    pub(super) fn renew_interval_ms(&self) -> u64 {
+        (if self.tolerates_stalls() { CLASSIC_LEASE_MS } else { self.lease_ms }) / 6
+    }
+
+    /// A member that has not heard from a majority for this long assumes that the others may have failed over.
+    #[must_use]
+    pub fn quorum_timeout(&self) -> Duration {
+        self.tolerance_plus(FENCING_MARGIN_MS).unwrap_or_else(|| self.lease())
+    }
+
+    /// With a stall tolerance: how long the coordinator waits for a primary that nobody hears.
+    pub(crate) fn silence_timeout(&self) -> Option<Duration> {
+        self.tolerance_plus(RENEWAL_MARGIN_MS)
+    }
+
+    /// With a stall tolerance: how long the coordinator waits for the agent of a primary that its replicas still hear.
+    pub(crate) fn agent_restart_timeout(&self) -> Option<Duration> {
+        self.tolerance_plus(RESTART_MARGIN_MS)
+    }
+
+    /// The deadline of one health probe on a server that is not overloaded.
+    #[must_use]
+    pub fn probe_timeout(&self) -> Duration {
+        Duration::from_millis((self.health_budget_ms / 3).clamp(50, PROBE_TIMEOUT_MAX_MS))
+    }
+
+    /// The deadline of one change of the sync set on the server. Commits may wait as long.
+    #[must_use]
+    pub fn sync_change_timeout(&self) -> Duration {
+        Duration::from_millis(self.raft_base_ms())
+    }
+
+    /// The heartbeat interval of replication connections.
+    #[must_use]
+    pub fn replication_heartbeat_ms(&self) -> u64 {
+        if self.tolerates_stalls() { 1000 } else { (self.lease_ms / 6).max(100) }
+    }
+
+    /// The lease.
+    #[must_use]
+    pub fn lease(&self) -> Duration {
+        Duration::from_millis(self.lease_ms)
+    }
+
+    /// How often a primary renews and a replica reports.
+    #[must_use]
+    pub fn renew_interval(&self) -> Duration {
+        Duration::from_millis(self.renew_interval_ms())
+    }
+
+    /// Raft heartbeat interval.
+    #[must_use]
+    pub fn heartbeat_ms(&self) -> u64 {
+        (self.raft_base_ms() / 30).max(10)
+    }
+
+    /// Shortest Raft election time-out.
+    #[must_use]
+    pub fn election_min_ms(&self) -> u64 {
+        self.raft_base_ms() / 10
+    }
+
+    /// Longest Raft election time-out.
+    #[must_use]
+    pub fn election_max_ms(&self) -> u64 {
+        self.raft_base_ms() / 5
+    }
+
+    /// Deadline of one call between agents.
+    #[must_use]
+    pub fn rpc_timeout(&self) -> Duration {
+        Duration::from_millis(self.rpc_timeout_ms)
+    }
+
+    /// A primary that was silent for this long is looked at: two renewals missed.
+    #[must_use]
+    pub fn silence(&self) -> Duration {
+        self.renew_interval() * 2
+    }
+
+    /// The same, if its replicas have lost their streams too: one renewal missed, however slow it may have been.
+    #[must_use]
+    pub fn silence_of_deserted(&self) -> Duration {
+        let rpc_timeout_ms = if self.tolerates_stalls() { CLASSIC_LEASE_MS / 10 } else { self.rpc_timeout_ms };
+        self.renew_interval() + Duration::from_millis(rpc_timeout_ms)
+    }
+
+    /// How long a new leader waits for grants of its predecessors.
+    #[must_use]
+    pub fn grant_wait(longest_lease: Duration) -> Duration {
+        with_margin(longest_lease)
+    }
+}

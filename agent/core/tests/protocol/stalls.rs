@@ -1,0 +1,132 @@
+//! A primary with the default stall tolerance is killed only if that helps.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use regent_core::member::{Fence, Input, Output, ProbeKind};
+use regent_core::message::{PeerSummary, RenewReply};
+use regent_core::state::{Applied, Command};
+use regent_core::{ClusterState, Epoch, Settings};
+
+use super::support::{A, B, C, Machine, appointment, armed, at, facts, peer, promoted, renewal, serving};
+
+/// B serves epoch 2.
+fn state() -> ClusterState {
+    let mut state = serving();
+    assert_eq!(state.apply(Command::Appoint(appointment(&state, B, 5, &[A, C]))), Applied::Changed);
+    assert_eq!(state.apply(Command::Serving { member: B, epoch: Epoch(2), phases_ms: BTreeMap::new() }), Applied::Changed);
+    ClusterState { settings: Settings::default().with_stall_tolerance(5000), ..state }
+}
+
+fn primary(state: ClusterState) -> Machine {
+    let mut b = promoted();
+    b.step(Input::Switch { can_suspend: true, suspended: false, exempt: false });
+    b.step(Input::State(Arc::new(state)));
+    b
+}
+
+fn wait(b: &mut Machine, ms: u64) -> Vec<Output> {
+    b.now += ms;
+    b.step(Input::Tick)
+}
+
+/// Half a second passes, and the lease is renewed. `stalled` is what the replicas report.
+fn renew(b: &mut Machine, stalled: bool) -> Vec<Output> {
+    let mut outputs = wait(b, 500);
+    let peers = [A, C].map(|member| PeerSummary { stalled, ..peer(member, true) }).to_vec();
+    let sole_voter = b.member.state().members.len() == 1;
+    if let Some(request) = renewal(&outputs) {
+        outputs.extend(b.step(Input::Renewed(RenewReply::Granted {
+            request,
+            epoch: Epoch(2),
+            lease_ms: 15_000,
+            peers,
+            sole_voter,
+        })));
+    }
+    outputs
+}
+
+fn kills(outputs: &[Output]) -> bool {
+    outputs.iter().any(|output| matches!(output, Output::Kill { .. }))
+}
+
+/// After how many seconds of timed-out probes the server is killed, if within two minutes.
+fn killed_after(b: &mut Machine, kind: ProbeKind, replicas_stall: bool, commits: bool) -> Option<u64> {
+    let round = (1..240).find(|round| {
+        let mut outputs = renew(b, replicas_stall);
+        outputs.extend(b.step(Input::Status(Box::new(facts(9 + round * u64::from(commits))))));
+        outputs.extend(b.step(Input::Probed { kind, took: Duration::from_secs(1), error: Some("timed out".to_owned()) }));
+        kills(&outputs)
+    });
+    round.map(|round| round / 2)
+}
+
+#[test]
+fn a_primary_that_commits_is_not_killed_for_slow_probes() {
+    assert_eq!(killed_after(&mut primary(state()), ProbeKind::Write, false, true), None);
+    assert_eq!(killed_after(&mut primary(state()), ProbeKind::Write, false, false), Some(5));
+}
+
+#[test]
+fn commits_do_not_excuse_a_server_that_only_hangs_new_connections() {
+    assert_eq!(killed_after(&mut primary(state()), ProbeKind::Connect, false, true), Some(5));
+}
+
+#[test]
+fn a_shared_stall_kills_nothing_and_the_budget_restarts_when_the_replicas_recover() {
+    let mut b = primary(state());
+    assert_eq!(killed_after(&mut b, ProbeKind::Write, true, false), None);
+    assert_eq!(killed_after(&mut b, ProbeKind::Write, false, false), Some(6));
+}
+
+fn alone() -> ClusterState {
+    let mut state = state();
+    state.members.retain(|id, _| *id == B);
+    state
+}
+
+#[test]
+fn a_lone_server_is_restarted_for_a_hang_but_not_for_a_stuck_disk() {
+    assert_eq!(killed_after(&mut primary(alone()), ProbeKind::Write, false, false), Some(23));
+    let mut b = primary(alone());
+    b.step(Input::DiskProbed { stalled: true });
+    assert_eq!(killed_after(&mut b, ProbeKind::Write, false, false), None);
+}
+
+#[test]
+fn a_primary_without_a_quorum_is_suspended_and_resumes_in_its_epoch() {
+    let mut b = primary(state());
+    renew(&mut b, false);
+    wait(&mut b, 6500);
+    assert!(b.member.may_write(at(b.now)));
+    assert!(wait(&mut b, 1000).iter().any(|output| matches!(output, Output::Suspend { .. })));
+    assert!(!b.member.may_write(at(b.now)) && !kills(&wait(&mut b, 25_000)));
+    assert!(armed(&renew(&mut b, false)).is_some() && b.member.may_write(at(b.now)));
+}
+
+#[test]
+fn a_suspended_primary_that_is_being_replaced_is_killed() {
+    let mut b = primary(state());
+    let request = renewal(&wait(&mut b, 8000)).expect("it asks for a lease");
+    b.step(Input::Renewed(RenewReply::Denied { request, reason: "no majority confirmed the leader".to_owned() }));
+    assert!(!kills(&wait(&mut b, 2000)));
+    b.step(Input::Renewed(RenewReply::Denied { request, reason: "a change of primary is in progress".to_owned() }));
+    assert!(kills(&wait(&mut b, 2000)));
+}
+
+#[test]
+fn a_sole_voter_is_not_fenced_and_gets_no_rival_until_it_would_be() {
+    let mut b = primary(alone());
+    let (epoch, exempt) = armed(&renew(&mut b, false)).expect("it arms");
+    assert_eq!(b.member.fence(), Fence::Never);
+    assert!(!kills(&wait(&mut b, 600_000)) && !b.member.is_suspended());
+    b.step(Input::State(Arc::new(state())));
+    let (_, enforced) = armed(&renew(&mut b, false)).expect("it arms");
+    assert_eq!(b.member.fence(), Fence::Suspend);
+    for (deadline, is_enforced) in [(exempt, false), (enforced, true)] {
+        b.step(Input::Armed { epoch, deadline, ok: true });
+        assert_eq!(b.member.may_add_voter(), is_enforced);
+    }
+}

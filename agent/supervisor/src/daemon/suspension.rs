@@ -1,0 +1,37 @@
+//! Verifies that a suspended server has really stopped. The switch kills it otherwise.
+
+use std::fs;
+
+use rustix::process::{Pid, getpid};
+
+use super::Daemon;
+use crate::proc_fs;
+use crate::tree::Reach;
+
+impl Daemon {
+    /// Only PID 1 can stop all processes atomically, and the verification reads `/proc`.
+    pub(super) fn can_suspend(&self) -> bool {
+        self.setup.reach == Reach::Namespace && proc_fs::is_ours()
+    }
+
+    pub(super) fn is_suspending(&self) -> bool {
+        self.switch.state().suspension.is_some_and(|suspension| !suspension.confirmed)
+    }
+
+    pub(super) fn confirm_suspension(&self) {
+        if self.is_suspending() && proc_fs::descendants(getpid()).iter().all(|process| has_stopped(process.pid)) {
+            self.switch.confirm_suspension();
+            self.log.say("suspended the server until its lease is renewed");
+        }
+    }
+}
+
+/// Whether a process that was sent SIGSTOP can run no more user code.
+///
+/// The kernel gives the signal to one thread, which then stops the others. They keep running while that thread waits for a disk.
+/// A process with a single thread stops as soon as its wait ends.
+fn has_stopped(pid: Pid) -> bool {
+    let Ok(status) = fs::read_to_string(proc_fs::path(pid, "status")) else { return false };
+    let field = |name| proc_fs::field(&status, name);
+    field("Threads:") == Some("1") || field("State:").is_some_and(|state| state.starts_with('T'))
+}

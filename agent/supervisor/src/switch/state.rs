@@ -1,0 +1,198 @@
+//! The rules of the dead-man's switch: which deadlines it accepts, and when it acts next.
+
+use std::time::Duration;
+
+use rustix::process::Pid;
+
+use crate::clock::Clocks;
+use crate::error::Error;
+use crate::protocol::Expiry;
+
+/// A deadline further ahead than this was not read from this machine's clocks.
+const AHEAD_MAX: Duration = Duration::from_secs(3600);
+
+/// What a request to arm carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Arm {
+    pub(crate) epoch: u64,
+    pub(crate) deadline: Clocks,
+    pub(crate) kill_budget: Duration,
+    pub(crate) expiry: Expiry,
+}
+
+/// The server's processes were sent SIGSTOP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Suspension {
+    pub(super) since: Clocks,
+    /// The main loop has seen that they stopped.
+    pub(crate) confirmed: bool,
+}
+
+/// What the main loop asks about.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct State {
+    pub(crate) armed: Option<Arm>,
+    pub(crate) suspension: Option<Suspension>,
+    /// The newest epoch that it was ever armed for.
+    pub(crate) newest: u64,
+    /// The newest epoch that it fired for.
+    pub(crate) fired: Option<u64>,
+    /// It has fired, and the main loop has not seen it yet.
+    pub(crate) unseen: bool,
+    /// The server's process group.
+    pub(super) group: Option<Pid>,
+}
+
+// === impl Arm ===
+
+impl Arm {
+    /// How long before the deadline fencing starts. A suspension leaves time for a kill in case it fails.
+    fn lead_time(self) -> Duration {
+        if matches!(self.expiry, Expiry::Suspend { .. }) { self.kill_budget * 2 } else { self.kill_budget }
+    }
+}
+
+// === impl State ===
+
+impl State {
+    /// The rules of [`crate::protocol::Ask::Arm`].
+    pub(super) fn arm(&mut self, new: Arm, now: Clocks) -> Result<(), Error> {
+        let refuse = |why: String| Err(Error::Refused(why));
+        if new.epoch < self.newest {
+            return refuse(format!("epoch {} is older than {}, the newest known here", new.epoch, self.newest));
+        }
+        if self.fired.is_some_and(|fired| new.epoch <= fired) {
+            return refuse(format!("epoch {} is fenced: the dead-man's switch has fired for it", new.epoch));
+        }
+        if self.suspension.is_some() && new.epoch != self.newest {
+            return refuse(format!("the server is suspended in epoch {}", self.newest));
+        }
+        let left = new.deadline.left(now);
+        if left <= new.lead_time() {
+            return refuse(format!("{left:?} is left until the deadline, fencing alone may take {:?}", new.lead_time()));
+        }
+        if left > AHEAD_MAX {
+            return refuse(format!("the deadline is {left:?} ahead: it cannot come from this machine's clocks"));
+        }
+        self.newest = new.epoch;
+        let later = self.armed.filter(|old| old.epoch == new.epoch && new.deadline.is_before(old.deadline));
+        self.armed = Some(Arm { expiry: new.expiry, ..later.unwrap_or(new) });
+        self.suspension = None;
+        Ok(())
+    }
+
+    /// Whether the next action is a suspension rather than a kill.
+    pub(super) fn suspends_next(&self) -> bool {
+        let is_wanted = self.armed.is_some_and(|arm| matches!(arm.expiry, Expiry::Suspend { .. }));
+        is_wanted && self.suspension.is_none() && self.group.is_some()
+    }
+
+    /// When the switch acts next.
+    pub(super) fn due(&self) -> Option<Clocks> {
+        let arm = self.armed.filter(|arm| arm.expiry != Expiry::Ignore)?;
+        Some(match (self.suspension, arm.expiry) {
+            (Some(Suspension { since, confirmed: true }), Expiry::Suspend { limit_ms }) => {
+                since.later_by(Duration::from_millis(limit_ms))
+            }
+            // After a pause of the whole host the deadline has passed, and the signal still needs a moment.
+            (Some(Suspension { since, .. }), _) if arm.deadline.left(since) <= arm.kill_budget => since.later_by(arm.kill_budget),
+            (Some(_), _) => arm.deadline.earlier_by(arm.kill_budget),
+            (None, _) => arm.deadline.earlier_by(arm.lead_time()),
+        })
+    }
+
+    pub(super) fn left(&self, now: Clocks) -> Option<Duration> {
+        self.due().map(|due| due.left(now))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Clocks = Clocks { boot_ns: 5_000_000_000, raw_ns: 9_000_000_000 };
+
+    fn arm(epoch: u64, ms: u64) -> Arm {
+        let deadline = Clocks { boot_ns: NOW.boot_ns + ms * 1_000_000, raw_ns: NOW.raw_ns + ms * 1_000_000 };
+        Arm { epoch, deadline, kill_budget: Duration::from_millis(100), expiry: Expiry::Kill }
+    }
+
+    #[test]
+    fn an_older_epoch_is_refused_and_changes_nothing() {
+        let mut state = State::default();
+        state.arm(arm(5, 1000), NOW).unwrap();
+        let before = state;
+        assert!(state.arm(arm(4, 9000), NOW).is_err());
+        assert_eq!(state, before);
+    }
+
+    #[test]
+    fn an_earlier_deadline_for_the_same_epoch_leaves_the_later_one() {
+        let mut state = State::default();
+        state.arm(arm(5, 2000), NOW).unwrap();
+        state.arm(arm(5, 1000), NOW).unwrap();
+        assert_eq!(state.armed, Some(arm(5, 2000)));
+        state.arm(arm(5, 3000), NOW).unwrap();
+        assert_eq!(state.armed, Some(arm(5, 3000)));
+    }
+
+    #[test]
+    fn a_newer_epoch_replaces_a_later_deadline() {
+        let mut state = State::default();
+        state.arm(arm(5, 2000), NOW).unwrap();
+        state.arm(arm(6, 1000), NOW).unwrap();
+        assert_eq!(state.armed, Some(arm(6, 1000)));
+    }
+
+    #[test]
+    fn a_spent_epoch_is_never_armed_again() {
+        let mut state = State { newest: 5, fired: Some(5), ..State::default() };
+        assert!(state.arm(arm(5, 1000), NOW).is_err());
+        assert!(state.arm(arm(6, 1000), NOW).is_ok());
+    }
+
+    #[test]
+    fn a_deadline_that_is_over_or_absurd_is_refused() {
+        let mut state = State::default();
+        assert!(state.arm(arm(1, 0), NOW).is_err());
+        assert!(state.arm(arm(1, 100), NOW).is_err(), "the kill budget alone takes all the time that is left");
+        assert!(state.arm(arm(1, 2 * 3600 * 1000), NOW).is_err());
+        let raw_is_over = Arm { deadline: Clocks { raw_ns: NOW.raw_ns, ..arm(1, 1000).deadline }, ..arm(1, 1000) };
+        assert!(state.arm(raw_is_over, NOW).is_err());
+        assert_eq!(state, State::default());
+    }
+
+    fn suspended() -> State {
+        let mut state = State::default();
+        state.arm(Arm { expiry: Expiry::Suspend { limit_ms: 9000 }, ..arm(5, 1000) }, NOW).unwrap();
+        assert_eq!(state.left(NOW), Some(Duration::from_millis(800)), "a kill must still fit after a failed suspension");
+        State { suspension: Some(Suspension { since: NOW, confirmed: false }), ..state }
+    }
+
+    #[test]
+    fn only_a_confirmed_suspension_delays_the_kill() {
+        let mut state = suspended();
+        assert_eq!(state.left(NOW), Some(Duration::from_millis(900)));
+        state.suspension = Some(Suspension { since: NOW, confirmed: true });
+        assert_eq!(state.left(NOW), Some(Duration::from_secs(9)));
+    }
+
+    #[test]
+    fn only_an_unexpired_lease_of_the_same_epoch_ends_a_suspension() {
+        let mut state = suspended();
+        assert!(state.arm(arm(6, 5000), NOW).is_err());
+        assert!(state.arm(arm(5, 50), NOW).is_err());
+        assert_eq!(state, suspended());
+        state.arm(arm(5, 5000), NOW).unwrap();
+        assert_eq!(state.suspension, None);
+    }
+
+    #[test]
+    fn an_earlier_deadline_still_ends_the_exemption_of_a_sole_voter() {
+        let mut state = State::default();
+        state.arm(Arm { expiry: Expiry::Ignore, ..arm(5, 2000) }, NOW).unwrap();
+        assert_eq!(state.left(NOW), None);
+        state.arm(arm(5, 1000), NOW).unwrap();
+        assert_eq!(state.armed, Some(arm(5, 2000)));
+    }
+}

@@ -1,0 +1,59 @@
+//! The supervisor suspends a server whose lease is not renewed, and later resumes or kills it.
+
+use regent_core::Epoch;
+use regent_core::member::Fence;
+use regent_core::settings::SUSPENSION_LIMIT;
+
+use super::World;
+use crate::clock::{MS, Micros};
+use crate::control::Control;
+
+/// Random faults last a few seconds, and would never reach the real limit.
+const SHORT_LIMIT: Micros = 2500 * MS;
+
+impl World {
+    pub(super) fn is_suspended(&self, node: usize) -> bool {
+        self.nodes[node].server.process.as_ref().is_some_and(|process| process.suspended)
+    }
+
+    pub(super) fn suspend_asked(&mut self, node: usize, epoch: Epoch) {
+        let armed = self.nodes[node]
+            .supervisor
+            .filter(|supervisor| supervisor.fence == Fence::Suspend)
+            .and_then(|supervisor| supervisor.armed);
+        if armed.is_some_and(|(of, _)| of == epoch) {
+            self.suspend(node, epoch);
+        }
+    }
+
+    pub(super) fn suspend(&mut self, node: usize, epoch: Epoch) {
+        if self.is_suspended(node) {
+            return;
+        }
+        // The thread that gets the signal may be waiting for a disk.
+        let fails = !self.options.stalls_only && self.random.chance(10);
+        if fails && self.is_off(Control::SuspensionNotVerified) {
+            return;
+        }
+        let Some(process) = self.nodes[node].server.process.as_mut().filter(|_| !fails) else { return self.fire(node, epoch) };
+        process.suspended = true;
+        self.coverage.note("servers suspended");
+        self.log(node, "switch", || format!("suspends {epoch}"));
+        let armed = move |world: &Self| world.nodes[node].supervisor.and_then(|supervisor| supervisor.armed);
+        let before = armed(self);
+        let limit = if self.options.stalls_only { SUSPENSION_LIMIT.as_secs() * 1000 * MS } else { SHORT_LIMIT };
+        self.after(limit, move |world| match world.is_suspended(node) && armed(world) == before {
+            true if world.is_off(Control::ResumedWithoutLease) => world.resume(node),
+            true => world.fire(node, epoch),
+            false => {}
+        });
+    }
+
+    pub(super) fn resume(&mut self, node: usize) {
+        if let Some(process) = self.nodes[node].server.process.as_mut().filter(|process| process.suspended) {
+            process.suspended = false;
+            self.coverage.note("servers resumed");
+            self.log(node, "switch", || "resumes".to_owned());
+        }
+    }
+}
