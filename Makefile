@@ -28,7 +28,7 @@ MAIN := demo up down build dist image check test test-all scenarios scenario ben
 # Every integration test but those of single engines, which start a hundred clusters.
 QUICK_TESTS := $(filter-out mysql mariadb postgres,$(sort $(basename $(notdir \
 	$(patsubst %/main.rs,%,$(wildcard $(foreach dir,* */*,$(dir)/tests/*.rs $(dir)/tests/*/main.rs)))))))
-SHELLCHECKED := benches/retention/run.sh benches/backup/run.sh $(wildcard packaging/*.sh) benches/sampler.sh charts/tests/cluster/console.sh agent/console/build.sh .ci/cache .ci/run .ci/seed $(addprefix chaos/,console/prepare.sh data/run.sh rootfs/installed.sh manual/fresh.sh manual/machines.sh manual/run.sh pods/keycloak.sh pods/run.sh proxy/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
+SHELLCHECKED := benches/retention/run.sh benches/backup/run.sh $(wildcard packaging/*.sh) benches/sampler.sh charts/tests/cluster/console.sh agent/console/build.sh .ci/cache .ci/run .ci/seed $(addprefix chaos/,console/prepare.sh data/run.sh rootfs/installed.sh manual/fresh.sh manual/machines.sh manual/run.sh pods/keycloak.sh pods/run.sh proxy/run.sh transient/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help

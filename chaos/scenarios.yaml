@@ -29,6 +29,18 @@ rows:
     needs: [root]
     seconds: 180
     run: . chaos/rootfs/drawn.sh; REGENT_LIVE_HALF=1 chaos/test.sh --test live_$ENGINE -- --nocapture
+  - name: transient/stalls
+    needs: [root]
+    seconds: 330
+    run: chaos/transient/run.sh $ENGINE test_transient.py -s -k rides_through
+  - name: transient/long
+    needs: [root]
+    seconds: 330
+    run: chaos/transient/run.sh $ENGINE test_transient.py -s -k 'not rides_through'
+  - name: transient/permanent
+    needs: [root]
+    seconds: 300
+    run: chaos/transient/run.sh $ENGINE test_permanent.py -s
   - name: switchover
     seconds: 60
     run: chaos/test.sh --test live_switchover -- --nocapture
@@ -180,12 +192,12 @@ rows:
     engines: [mysql]
     needs: [root, micromamba]
     seconds: 240
-    run: regent-chaos upgrade --engine $ENGINE --profile slow --from-server 8.4
+    run: regent-chaos upgrade --engine $ENGINE --from-server 8.4
   - name: upgrade/mariadb-10.11
     engines: [mariadb]
     needs: [root]
     seconds: 150
-    run: regent-chaos upgrade --engine $ENGINE --profile slow --from-server 10.11
+    run: regent-chaos upgrade --engine $ENGINE --from-server 10.11
   - name: upgrade-data/stopped
     engines: [postgres]
     needs: [root]
@@ -315,56 +327,56 @@ rows:
   - name: move-in/same-version
     needs: [root]
     seconds: 150
-    run: regent-chaos move-in --engine $ENGINE --profile slow
+    run: regent-chaos move-in --engine $ENGINE
   - name: move-in/managed
     engines: [mysql, mariadb]
     needs: [root]
     seconds: 150
-    run: regent-chaos move-in --engine $ENGINE --profile slow --managed
+    run: regent-chaos move-in --engine $ENGINE --managed
   - name: move-in/by-position
     engines: [mysql]
     needs: [root]
     seconds: 150
-    run: regent-chaos move-in --engine $ENGINE --profile slow --by-position
+    run: regent-chaos move-in --engine $ENGINE --by-position
   - name: move-in/mysql-8.4
     engines: [mysql]
     needs: [root, micromamba]
     seconds: 150
-    run: regent-chaos move-in --engine $ENGINE --profile slow --from-server 8.4
+    run: regent-chaos move-in --engine $ENGINE --from-server 8.4
   - name: move-in/mysql-8.4-managed
     engines: [mysql]
     needs: [root, micromamba]
     seconds: 150
-    run: regent-chaos move-in --engine $ENGINE --profile slow --from-server 8.4 --managed --by-position
+    run: regent-chaos move-in --engine $ENGINE --from-server 8.4 --managed --by-position
   - name: move-in/mariadb-10.11
     engines: [mariadb]
     needs: [root]
     seconds: 150
-    run: regent-chaos move-in --engine $ENGINE --profile slow --from-server 10.11
+    run: regent-chaos move-in --engine $ENGINE --from-server 10.11
   - name: move-in/mariadb-10.11-managed
     engines: [mariadb]
     needs: [root]
     seconds: 150
-    run: regent-chaos move-in --engine $ENGINE --profile slow --from-server 10.11 --managed
+    run: regent-chaos move-in --engine $ENGINE --from-server 10.11 --managed
   - name: move-in/logical
     engines: [postgres]
     needs: [root]
     seconds: 240
-    run: regent-chaos move-in --engine $ENGINE --profile slow --from-server 15 --logical --interrupt --rounds 3 --seed $SEED
+    run: regent-chaos move-in --engine $ENGINE --from-server 15 --logical --interrupt --rounds 3 --seed $SEED
 
   # Standby clusters
   - name: site/change
     seconds: 180
-    run: regent-chaos second-site --engine $ENGINE --profile slow --members 2 --witness --kills 1 --only change
+    run: regent-chaos second-site --engine $ENGINE --members 2 --witness --kills 1 --only change
   - name: site/loss
     seconds: 180
-    run: regent-chaos second-site --engine $ENGINE --profile slow --members 2 --witness --kills 1 --only loss
+    run: regent-chaos second-site --engine $ENGINE --members 2 --witness --kills 1 --only loss
   - name: site/meeting
     seconds: 180
-    run: regent-chaos second-site --engine $ENGINE --profile slow --members 2 --witness --kills 1 --only meeting
+    run: regent-chaos second-site --engine $ENGINE --members 2 --witness --kills 1 --only meeting
   - name: site/restore
     seconds: 180
-    run: regent-chaos second-site --engine $ENGINE --profile slow --members 2 --witness --kills 1 --only restore
+    run: regent-chaos second-site --engine $ENGINE --members 2 --witness --kills 1 --only restore
 
   # Kubernetes
   - name: kube-faults/odd

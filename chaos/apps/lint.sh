@@ -7,10 +7,10 @@ tools=$cache/lint
 
 shellcheck ./*.sh
 
-"$tools/venv/bin/ruff" format --quiet --no-cache --config lint/ruff.toml --diff python ../../benches ../{blackbox,compat,console,data,manual,pods,proxy,reference}
-"$tools/venv/bin/ruff" check --quiet --no-cache --config lint/ruff.toml python ../../benches ../{blackbox,compat,console,data,manual,pods,proxy,reference}
+"$tools/venv/bin/ruff" format --quiet --no-cache --config lint/ruff.toml --diff python ../../benches ../{blackbox,compat,console,data,manual,pods,proxy,reference,transient}
+"$tools/venv/bin/ruff" check --quiet --no-cache --config lint/ruff.toml python ../../benches ../{blackbox,compat,console,data,manual,pods,proxy,reference,transient}
 "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --python-executable "$cache/python/venv/bin/python" python
-for suite in ../{blackbox,compat,console,data,manual,pods,reference} ../../benches/{backup,retention}; do
+for suite in ../{blackbox,compat,console,data,manual,pods,reference,transient} ../../benches/{backup,retention}; do
   MYPYPATH=../blackbox:../data:../console "$tools/venv/bin/mypy" --strict --no-error-summary --cache-dir "$tools/mypy" --exclude '(test_.*|conftest)\.py' "$suite"
 done
 drivers=("$cache"/python/venv/lib/python*/site-packages)

@@ -10,8 +10,6 @@ from typing import TypeVar
 T = TypeVar("T")
 
 CHAOS = Path(__file__).resolve().parent.parent
-# These scenarios test outcomes, not speed, so no failover may come of a busy machine.
-TIMING = {"lease_ms": 9000, "rpc_timeout_ms": 900, "stop_budget_ms": 2250, "kill_budget_ms": 900, "health_budget_ms": 4500}
 _STARTED = time.monotonic()
 
 

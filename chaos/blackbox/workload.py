@@ -38,6 +38,7 @@ class Session:
     def __init__(self, client: Callable[[], Command], statements: Iterator[str], pause: float) -> None:
         self.client, self.statements, self.pause = client, statements, pause
         self.answers: list[tuple[str, float]] = []
+        self.connections = 0
         self._stop = threading.Event()
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -68,6 +69,7 @@ class Session:
             subprocess.Popen(self.client(), stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, bufsize=0) as process,
         ):
             self._process = process
+            self.connections += 1
             assert process.stdin and process.stdout
             while not self._stop.wait(self.pause):
                 process.stdin.write(f"{next(self.statements)}\n".encode())
@@ -79,12 +81,12 @@ class Session:
 
 
 class Writer(Session):
-    """Inserts 1, 2, 3… into the table `written`, up to 50 rows a second."""
+    """Inserts consecutive numbers into the table `written`, up to 50 rows a second."""
 
     TABLE = "CREATE TABLE written (n int PRIMARY KEY)"
 
-    def __init__(self, client: Callable[[], Command]) -> None:
-        super().__init__(client, (f"INSERT INTO written (n) VALUES ({n}); SELECT {n};" for n in itertools.count(1)), 0.02)
+    def __init__(self, client: Callable[[], Command], first: int = 1) -> None:
+        super().__init__(client, (f"INSERT INTO written (n) VALUES ({n}); SELECT {n};" for n in itertools.count(first)), 0.02)
         self._reported = 0
 
     def report_gap(self, done: str) -> None:

@@ -21,6 +21,7 @@ class Client:
     install: Install
     port: int
     user: str = SUPERUSER
+    host: str = "127.0.0.1"
 
     def command(self, program: str, *args: str | Path) -> list[str | Path]:
         login = (
@@ -28,7 +29,7 @@ class Client:
             if POSTGRES
             else ["--no-defaults", f"--user={self.user}", "--default-character-set=utf8mb4"]
         )
-        return self.install.command(program, *login, "--host=127.0.0.1", f"--port={self.port}", *args)
+        return self.install.command(program, *login, f"--host={self.host}", f"--port={self.port}", *args)
 
     def tool(self, program: str, *args: str | Path, stdin: str = "") -> str:
         return run(*self.command(program, *args), stdin=stdin, env=_ENV, quiet=True)

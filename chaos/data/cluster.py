@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from client import Client
-from commands import TIMING, run, wait_for
+from commands import run, wait_for
 from machine import ENGINE, USER, WORK, Install, directory, free_port
 
 PROGRAMS = Path(os.environ["REGENT_BIN"]).parent
@@ -53,7 +53,6 @@ class Member:
             "tls": {"development": cluster.home / "tls"},
             "token_file": SECRET,
             "verify_percent": 0,
-            "settings": TIMING,
         }
         text = json.dumps(config | cluster.config, default=str)
         # A running member may be reading it.

@@ -23,7 +23,7 @@ UNCLEAN = re.compile("Killing the server|terminated by signal|killed by the supe
 @pytest.fixture(scope="module")
 def three():
     with Cluster(3) as cluster:
-        cluster.config |= {"settings": {}, "grace_ms": 90000}
+        cluster.config |= {"grace_ms": 90000}
         cluster.programs = directory()
         install(cluster, PROGRAMS)
         cluster.start().wait_for_base()
@@ -226,6 +226,7 @@ def test_reload_refuses_a_bad_configuration(cluster):
 
 def test_an_older_agent_can_return_after_a_stop_and_prevents_the_next(cluster):
     older = Path(os.environ.get("REGENT_PREVIOUS") or run(CHAOS / "programs.sh", "0207943d", quiet=True).strip())
+    cluster.ctl("config", "set", "stall_tolerance_ms=0")
     cluster.ctl("stop", "--yes")
     cluster.ctl("start")
     member, programs = replicas(cluster)[-1], cluster.programs

@@ -8,5 +8,5 @@ use_debug_image() {
   # A test target brings the binaries of its package. `cargo build` would compile them a second time.
   (cd "$1" && cargo test --quiet --locked --workspace --no-run --test bad_input --test regentctl --test api --test runner)
   REGENT_IMAGE_ARCHIVE=$("$1/chaos/kube/image.sh" --programs "$binaries")
-  export REGENT_IMAGE_ARCHIVE REGENT_CHAOS_BIN=$binaries/regent-chaos REGENT_DEMO_VALUES=$1/chaos/kube/patient.yaml
+  export REGENT_IMAGE_ARCHIVE REGENT_CHAOS_BIN=$binaries/regent-chaos
 }

@@ -25,8 +25,6 @@ spec:
       labels: { app: demo, regent.dev/inject: enabled }
       annotations:
         regent.dev/agent-user: own
-        # As in patient.yaml.
-        regent.dev/settings: '{"lease_ms": 9000, "rpc_timeout_ms": 900, "stop_budget_ms": 2250, "kill_budget_ms": 900, "health_budget_ms": 4500}'
     spec:
       securityContext: { runAsUser: 1234, fsGroup: 1234 }
       containers:

@@ -28,7 +28,6 @@ esac
 
 chaos/kube/build.sh >/dev/null
 [ -n "${REGENT_IMAGE_ARCHIVE:-}" ] || use_debug_image "$PWD"
-export REGENT_DEMO_SETTINGS='{"durability":"sync","lease_ms":9000,"rpc_timeout_ms":900,"stop_budget_ms":2250,"kill_budget_ms":900,"health_budget_ms":4500}'
 trap 'chaos/kube/down.sh --name "$name"' EXIT
 chaos/kube/demo.sh --name "$name" --engine "$engine" --keep --rounds 1 "${chaos[@]}" "${options[@]}" "$@"
 [ "$part" != statefulset ] || chaos/kube/apart.sh --name "$name"

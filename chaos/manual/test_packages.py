@@ -9,7 +9,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import commands
-from commands import CHAOS, TIMING, step, wait_for
+from commands import CHAOS, step, wait_for
 from hosts import promote_m1, succeeds, wait_for_members
 from page import Page, execute, init_pid, run
 from workload import Writer, writing
@@ -17,8 +17,7 @@ from workload import Writer, writing
 HOSTS = ("db1", "db2", "db3")
 ENGINE = os.environ.get("ENGINE", "postgres")
 INSTALL = "apt-get install -y ./regent.deb"
-# The machines share this host's processors, so they need a longer lease.
-INIT = f"regent init --cluster shop --lease-ms {TIMING['lease_ms']}"
+INIT = "regent init --cluster shop"
 SERVER = {"postgres": "postgres", "mysql": "mysqld", "mariadb": "mariadbd"}[ENGINE]
 PASSWORD = "$(cat /etc/regent/app)"
 CLIENT = (

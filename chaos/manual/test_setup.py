@@ -15,7 +15,7 @@ from page import Page, execute, init_pid, run
 ENGINE = os.environ["ENGINE"]
 HOSTS = ("db1", "db2", "db3")
 # The machines share one host's memory and cores.
-INIT = "regent init --cache-mb 128 --lease-ms 9000"
+INIT = "regent init --cache-mb 128"
 JOIN = "regent join --cache-mb 128"
 SERVICE = "10.0.0.1:7002"
 OLD_UNIT = "postgresql@17-main" if ENGINE == "postgres" else ENGINE

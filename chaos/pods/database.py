@@ -1,13 +1,12 @@
 """A Database resource."""
 
-import json
 import random
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from commands import CHAOS, TIMING, Failed, error_of, run, wait_for
+from commands import CHAOS, Failed, error_of, run, wait_for
 from kubernetes import ENGINE, kill_database_controller
 from statefulset import SERVER_PORT, Login, StatefulSet
 from workload import Writer, repeating, writing
@@ -19,7 +18,6 @@ SPEC = {
     "storage": "1Gi",
     "cpu": "200m",
     "memory": "1Gi",
-    "pod": {"metadata": {"annotations": {"regent.dev/settings": json.dumps(TIMING)}}},
 }
 
 

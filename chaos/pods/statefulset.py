@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
-from commands import TIMING, error_of, run, wait_for, wait_for_answer
+from commands import error_of, run, wait_for, wait_for_answer
 from kubernetes import ENGINE, POSTGRES, PROD, Namespace, helm
 
 ROUTER_PORT = 6001
@@ -86,7 +86,7 @@ class StatefulSet:
 
 def install_chart(**values: object) -> StatefulSet:
     size = {"storage": {"size": "1Gi"}, "resources": {"requests": {"cpu": "50m"}}}
-    helm(PROD, "shop", "regent-database", engine=ENGINE, settings=TIMING, **size, **values)
+    helm(PROD, "shop", "regent-database", engine=ENGINE, **size, **values)
     shop = StatefulSet()
     shop.wait_for_members(3)
     return shop

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 from browser import TARGET, button, card, check_screen, chromium, confirm, heading, log_in, open_page, visit, watch_status
 from commands import CHAOS, run, step, wait_for, wait_for_success
-from database import API, SPEC, Database
+from database import API, Database
 from kubernetes import COPY, ENGINE, POSTGRES, PROD, SYSTEM, install_regent, provision
 from outside import CA, CLIENT_SECRET, PASSWORD, USER, HttpsReceiver, keycloak
 from playwright.sync_api import expect
@@ -93,7 +93,7 @@ def create(page, shop, repository):
     check_screen(page, "create-preview")
     assert not PROD.exists(shop.resource)
     # The form lacks these fields, and adding them later would cost a rolling update.
-    extra = {"pod": SPEC["pod"], "notifications": [{"format": "webhook", "secret": "hook"}]}
+    extra = {"notifications": [{"format": "webhook", "secret": "hook"}]}
     page.route("**/v1/databases", lambda route: route.continue_(post_data=route.request.post_data_json | extra), times=1)
     button(page, "Create").click()
     expect(heading(page, "Starting")).to_be_visible()

@@ -1,9 +1,7 @@
 """Executes the manual's page about the Database resource."""
 
-import json
-
 import pytest
-from database import SPEC, Database
+from database import Database
 from kubernetes import PROD, install_regent
 from page import Page
 from statefulset import CREATE_ORDERS
@@ -13,8 +11,7 @@ from statefulset import CREATE_ORDERS
 def test_create_a_database():
     install_regent()
     page, shop = Page("kubernetes/databases"), Database()
-    longer_lease = {"engine: postgres": f"engine: postgres, pod: {json.dumps(SPEC['pod'])}"}
-    page.paste("Enable the Database controller", "Create a Database", "Check", values=longer_lease)
+    page.paste("Enable the Database controller", "Create a Database", "Check")
     shop.sql(f"{CREATE_ORDERS}; INSERT INTO orders VALUES (1)")
     shop.wait_for_orders(1)
     page.paste("Delete a Database")

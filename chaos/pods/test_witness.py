@@ -2,7 +2,7 @@
 
 import json
 
-from commands import TIMING, error_of, step, wait_for, wait_for_answer
+from commands import error_of, step, wait_for, wait_for_answer
 from database import Database, is_true
 from kubernetes import ENGINE, PROD, helm, install_regent, node_lost
 from statefulset import CREATE_ORDERS, StatefulSet, recovery_target
@@ -108,7 +108,7 @@ def test_life_cycle():
 
 def test_chart():
     install_regent()
-    helm(PROD, "shop", "regent-database", engine=ENGINE, settings=TIMING, replicas=2, witness={"enabled": True})
+    helm(PROD, "shop", "regent-database", engine=ENGINE, replicas=2, witness={"enabled": True})
     shop = StatefulSet()
     wait_until_redundant(shop)
     shop.sql(f"{CREATE_ORDERS}; INSERT INTO orders VALUES (1)")

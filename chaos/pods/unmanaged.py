@@ -1,9 +1,8 @@
 """A StatefulSet as users have it before they install Regent."""
 
-import json
 from collections.abc import Sequence
 
-from commands import TIMING, wait_for_success
+from commands import wait_for_success
 from kubernetes import ENGINE, POSTGRES, server_image
 from statefulset import CREATE_ORDERS, SERVER_PORT, Login, StatefulSet
 
@@ -49,7 +48,7 @@ class Unmanaged(StatefulSet):
         service = {"clusterIP": "None", "publishNotReadyAddresses": True, "selector": labels, "ports": [{"port": SERVER_PORT}]}
         metadata = {
             "labels": labels | (INJECT if inject else {}),
-            "annotations": {"regent.dev/settings": json.dumps(TIMING)} | (inject or {}),
+            "annotations": inject or {},
         }
         claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
         spec = {

@@ -87,6 +87,7 @@ impl ClusterOptions {
         let profile = match self.profile {
             Profile::Default => "default",
             Profile::Fast => "fast",
+            Profile::Classic => "classic",
             Profile::Slow => "slow",
         };
         let mut args = vec![

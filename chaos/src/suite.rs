@@ -58,7 +58,7 @@ pub struct Options {
     /// Chooses the random instants; a failure prints it.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Lease and what follows from it: default, fast or slow.
+    /// Lease and what follows from it: default, classic, fast or slow.
     #[arg(long, default_value = "default")]
     pub profile: Profile,
     /// How many clients write without pause, beside the one that measures.
@@ -127,8 +127,8 @@ pub const FAULTS: &[Fault] = &[
     sync("all members restarted at once", |round| Box::pin(quorum::all_restarted(round))),
     sync("killed in a transaction of 100 steps", |round| Box::pin(batch::killed(round))),
     sync("all members lost in a transaction of 100 steps", |round| Box::pin(batch::all_lost(round))),
-    slow("agent of the primary killed", |round| Box::pin(processes::primary_agent_killed(round))),
-    slow("coordinator killed", |round| Box::pin(processes::coordinator_killed(round))),
+    sync("agent of the primary killed", |round| Box::pin(processes::primary_agent_killed(round))),
+    sync("coordinator killed", |round| Box::pin(processes::coordinator_killed(round))),
     Fault {
         durability: Durability::Async,
         ..sync("async: agent and server killed", |round| Box::pin(durability::async_member_killed(round)))
@@ -162,10 +162,6 @@ const fn cut(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> Runni
 
 const fn power(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> Running<'r>) -> Fault {
     Fault { power: true, ..sync(name, run) }
-}
-
-const fn slow(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> Running<'r>) -> Fault {
-    Fault { slow: true, ..sync(name, run) }
 }
 
 /// The faults that are asked for, in their order.

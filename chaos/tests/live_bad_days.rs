@@ -51,7 +51,7 @@ const ASKED: u32 = 3;
 const WATCHED: Duration = Duration::from_secs(6);
 const GENTLE: f64 = 12.0;
 /// A backup's lock: longer than a primary may be sick.
-const BACKUP: Duration = Duration::from_secs(4);
+const BACKUP: Duration = Duration::from_secs(9);
 /// Longest wait for one agent's answer.
 const ANSWERED: Duration = Duration::from_secs(20);
 /// Between two writes: a replica that stood still must be able to catch up on a slow disk.

@@ -48,5 +48,9 @@ async fn delete_an_acknowledged_row(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn a_lost_row_is_found_and_turns_a_timeout_into_a_failure() {
-    scene::on_each_engine("live checker", |engine| Cluster::builder(engine).profile(Profile::Slow), delete_an_acknowledged_row);
+    scene::on_each_engine(
+        "live checker",
+        |engine| Cluster::builder(engine).profile(Profile::Default),
+        delete_an_acknowledged_row,
+    );
 }

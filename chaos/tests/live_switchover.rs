@@ -134,9 +134,9 @@ async fn write_until_error(mut session: Session, first: u64) -> Result<Vec<u64>>
 fn a_switchover_is_refused_without_side_effects_or_closes_every_session_cleanly() {
     let cluster = |engine| match engine {
         EngineKind::Postgres => {
-            Cluster::builder(engine).profile(Profile::Slow).server_setting("max_standby_streaming_delay", "5min")
+            Cluster::builder(engine).profile(Profile::Default).server_setting("max_standby_streaming_delay", "5min")
         }
-        _ => Cluster::builder(engine).profile(Profile::Slow),
+        _ => Cluster::builder(engine).profile(Profile::Default),
     };
     scene::on_each_engine("live switchover", cluster, async |cluster: &Cluster| {
         let clients = Clients::of(cluster).await?;

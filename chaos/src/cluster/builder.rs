@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use regent_core::settings::DEFAULT_STALL_TOLERANCE_MS;
 use regent_core::settings::Durability;
 use regent_core::state::Tags;
 use regent_core::{EngineKind, MemberId, Settings};
@@ -48,6 +49,8 @@ pub enum Profile {
     Fast,
     /// Lease 10 s.
     Slow,
+    /// A lease of three seconds and no stall tolerance, as in clusters from before 0.2.
+    Classic,
 }
 
 /// How a cluster is to be.
@@ -83,7 +86,8 @@ impl Profile {
     #[must_use]
     pub fn settings(self) -> Settings {
         match self {
-            Self::Default => Settings::default(),
+            Self::Default => Settings::default().with_stall_tolerance(DEFAULT_STALL_TOLERANCE_MS),
+            Self::Classic => Settings::default(),
             Self::Fast => Settings::fast(),
             Self::Slow => Settings::with_lease(10_000),
         }
@@ -96,9 +100,10 @@ impl std::str::FromStr for Profile {
     fn from_str(text: &str) -> Result<Self> {
         match text {
             "default" => Ok(Self::Default),
+            "classic" => Ok(Self::Classic),
             "fast" => Ok(Self::Fast),
             "slow" => Ok(Self::Slow),
-            other => bail!("unknown profile '{other}': say default, fast or slow"),
+            other => bail!("unknown profile '{other}': say default, classic, fast or slow"),
         }
     }
 }
@@ -111,7 +116,7 @@ impl Builder {
             engine,
             databases: 3,
             witness: false,
-            settings: Settings::default(),
+            settings: Profile::Default.settings(),
             isolation: Isolation::default(),
             source: None,
             regent: None,

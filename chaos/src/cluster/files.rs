@@ -177,7 +177,7 @@ fn settings_of(layout: &Layout, member: &Member, members: &[Value], settings: &S
 /// What differs from the defaults: other versions of the agent may not know the rest.
 fn changed(settings: &Settings) -> Result<Value> {
     let as_value = |settings: &Settings| serde_json::to_value(settings).context("write the cluster's settings");
-    let (mut value, usual) = (as_value(settings)?, as_value(&Settings::default())?);
+    let (mut value, usual) = (as_value(settings)?, as_value(&super::Profile::Default.settings())?);
     if let Some(fields) = value.as_object_mut() {
         fields.retain(|name, field| usual.get(name) != Some(&*field));
     }

@@ -138,7 +138,7 @@ impl Round<'_> {
             }
             // A lease that nobody renewed would be over by then.
             Expected::Either => {
-                tokio::time::sleep(self.setting.settings.lease()).await;
+                tokio::time::sleep(self.setting.settings.quorum_timeout()).await;
                 Ok(())
             }
             Expected::Nothing => {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use futures_util::future::join_all;
+use regent_core::settings::FirstSettings;
 use regent_core::view::ClusterView;
 use regent_core::{EngineKind, MemberId, Settings};
 use serde_json::Value;
@@ -91,10 +92,9 @@ impl Setting {
         let set = kubectl.get(&["statefulset", cluster]).await.context("find the StatefulSet")?;
         let replicas = set["spec"]["replicas"].as_u64().context("read its replicas")?;
         let annotation = set.pointer("/spec/template/metadata/annotations/regent.dev~1settings").and_then(Value::as_str);
-        let settings: Settings = match annotation {
-            Some(text) => serde_json::from_str(text).context("read the annotation regent.dev/settings")?,
-            None => Settings::default(),
-        };
+        let written: FirstSettings =
+            serde_json::from_str(annotation.unwrap_or("{}")).context("read the annotation regent.dev/settings")?;
+        let settings = written.at_bootstrap(options.engine);
         let service = kubectl.get(&["service", &format!("{cluster}-primary")]).await.context("find the primary's Service")?;
         let address: IpAddr = service["spec"]["clusterIP"].as_str().unwrap_or_default().parse().context("read its ClusterIP")?;
         let port = service["spec"]["ports"][0]["port"].as_u64().and_then(|port| u16::try_from(port).ok());

@@ -196,7 +196,7 @@ impl<'a> Strike<'a> {
 
     /// Every agent has missed the API server several times when the server is killed.
     async fn kill_without_api(&self) -> Result<()> {
-        let missed = self.setting.settings.lease() * 3;
+        let missed = self.setting.settings.quorum_timeout() * 3;
         if self.setting.kubectl.made_here().is_some() {
             self.stop_api().await?;
             tokio::time::sleep(missed).await;

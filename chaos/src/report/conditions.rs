@@ -3,6 +3,7 @@
 use std::fs;
 
 use regent_core::Settings;
+use regent_core::settings::DEFAULT_STALL_TOLERANCE_MS;
 use serde::{Deserialize, Serialize};
 
 use crate::workload::Load;
@@ -75,7 +76,8 @@ impl Conditions {
     #[must_use]
     pub fn with(mut self, settings: &Settings, load: Load, seed: u64) -> Self {
         self.profile = match settings.lease_ms {
-            3000 => "default".to_owned(),
+            _ if settings.stall_tolerance_ms == DEFAULT_STALL_TOLERANCE_MS => "default".to_owned(),
+            3000 => "classic".to_owned(),
             1000 => "fast".to_owned(),
             other => format!("lease {other} ms"),
         };

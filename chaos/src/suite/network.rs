@@ -14,8 +14,8 @@ pub(super) async fn primary_isolated(round: &mut Round<'_>) -> Result<()> {
     round.cluster.isolate(primary, false)?;
     round.struck(primary, at);
     let successor = round.successor(primary).await;
-    // Past every lease: what the old primary still acknowledged by then, the oracle sees.
-    sleep(round.cluster.settings().lease()).await;
+    // Until it has fenced itself: what the old primary still acknowledged by then, the oracle sees.
+    sleep(round.cluster.settings().quorum_timeout()).await;
     round.cluster.heal()?;
     successor.map(drop)
 }

@@ -117,7 +117,7 @@ pub(super) async fn server_frozen(round: &mut Round<'_>) -> Result<()> {
     Ok(())
 }
 
-/// SIGSTOP to the agent beside the primary: the supervisor's switch kills the server at the deadline.
+/// SIGSTOP to the agent beside the primary: the supervisor's switch fences the server at the deadline.
 pub(super) async fn agent_frozen(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
     let server = round.cluster.server_pids(primary)?;
@@ -129,7 +129,7 @@ pub(super) async fn agent_frozen(round: &mut Round<'_>) -> Result<()> {
     let deadline = frozen.at + lease + Duration::from_secs(5);
     let ended = loop {
         let running = round.cluster.server_pids(primary)?;
-        if running.first() != server.first() {
+        if running.first() != server.first() || running.iter().all(is_suspended) {
             break true;
         }
         if Instant::now() > deadline {
@@ -141,6 +141,10 @@ pub(super) async fn agent_frozen(round: &mut Round<'_>) -> Result<()> {
     round.cluster.thaw(primary, Part::Agent)?;
     ensure!(ended, "the server still ran {:?} after its agent froze, past the lease of {lease:?}", deadline - frozen.at);
     successor.map(drop)
+}
+
+fn is_suspended(pid: impl std::fmt::Display) -> bool {
+    std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| stat.contains(") T "))
 }
 
 /// The server dies again and again as soon as it is started: another takes over, and the loop does not move the primary again.

@@ -77,9 +77,9 @@ pub(super) async fn two_gone(round: &mut Round<'_>) -> Result<()> {
     }
     round.struck(primary, at.unwrap_or(round.at));
     round.counts = false;
-    let lease = round.cluster.settings().lease();
-    // The lease, and what a loaded machine may take to notice.
-    sleep(lease + Duration::from_secs(1)).await;
+    let timeout = round.cluster.settings().quorum_timeout();
+    // Until it is fenced, and what a loaded machine may take to notice.
+    sleep(timeout + Duration::from_secs(1)).await;
     let silent = round.silence(Duration::from_secs(2)).await;
     let nobody = round.cluster.view_of(primary).await.map(|view| view.epoch);
     for replica in &replicas {

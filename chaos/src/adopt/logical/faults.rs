@@ -125,7 +125,7 @@ impl Scene<'_> {
         cluster.stop_member(primary)?;
         replicas.iter().try_for_each(|id| cluster.kill_server(*id).map(drop))?;
         // Unless it had found itself alone by then, and is waited for.
-        let _another = cluster.wait_served_after(view.epoch, cluster.settings().lease() * 2).await;
+        let _another = cluster.wait_served_after(view.epoch, cluster.settings().quorum_timeout() * 2).await;
         cluster.start_member(primary)?;
         cluster.wait_served_after(view.epoch, WHOLE).await.map(drop)
     }

@@ -1,0 +1,122 @@
+"""A cluster with default settings on such hosts, and its clients."""
+
+import itertools
+import json
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+from client import Client
+from cluster import PROGRAMS, SECRET
+from commands import run, wait_for
+from hosts import Host, enter_private_network
+from machine import ENGINE, POSTGRES, USER, Install, directory
+from workload import Writer
+
+SERVER, ROUTER = 5000, 6001
+DIGEST = "md5({})" if POSTGRES else "left(sha2({}, 256), 32)"
+_first_rows = itertools.count(1, 1_000_000)
+
+
+class HostCluster:
+    def __init__(self, install: Install, home: Path, hosts: list[Host]) -> None:
+        self.install, self.home, self.hosts = install, home, hosts
+
+    def start(self) -> None:
+        names = (f"--member={host.number}={host.address}" for host in self.hosts)
+        run(PROGRAMS / "regent", "certs", "--dir", self.home / "tls", "--cluster=shop", *names)
+        for host in self.hosts:
+            (host.home / "regent.yaml").write_text(json.dumps(self._config(host), default=str))
+            paths = [f"--socket={host.home}/s", f"--data-dir={host.volume}/data", f"--run-dir={host.home}/run"]
+            server = [f"--user={USER}:{USER}", f"--root={self.install.root}", "--", self.install.server]
+            host.commands["supervisor"] = [PROGRAMS / "regent", "supervise", *paths, *server]
+            host.commands["agent"] = [PROGRAMS / "regent", "agent", "--config", host.home / "regent.yaml"]
+            for name in host.commands:
+                host.start(name)
+        self.client(self.wait_healthy()).sql(Writer.TABLE)
+
+    def _config(self, host: Host) -> dict[str, object]:
+        def entry(member: Host) -> dict[str, object]:
+            ports = {"peer": 7001, "api": 8008, "database": SERVER}
+            return {"id": member.number, "name": member.name} | {name: f"{member.address}:{n}" for name, n in ports.items()}
+
+        tls = self.home / "tls"
+        return {
+            "cluster": "shop",
+            "engine": ENGINE,
+            "member": {"id": host.number, "name": host.name},
+            "directory": host.home / "agent",
+            "listen": {"host": host.address, "peer": 7001, "api": 8008, "read_write": ROUTER},
+            "members": [entry(member) for member in self.hosts],
+            "database": {
+                "data_dir": host.volume / "data",
+                "run_dir": host.home / "run",
+                "port": SERVER,
+                "admin_port": SERVER + 1,
+                "admin_password_file": SECRET,
+                "replication_password_file": SECRET,
+                "application": {"user": "app", "database": "app", "password_file": SECRET},
+            },
+            "supervisor": {"socket": host.home / "s"},
+            "tls": {"ca": tls / "ca.pem", "cert": tls / f"{host.name}.pem", "key": tls / f"{host.name}.key"},
+            "token_file": SECRET,
+        }
+
+    def ctl(self, *args: str) -> str:
+        addresses = ",".join(f"{host.address}:8008" for host in self.hosts)
+        return run(PROGRAMS / "regentctl", "--address", addresses, "--token-file", SECRET, *args, quiet=True)
+
+    def view(self) -> Any:  # noqa: ANN401
+        return json.loads(self.ctl("list", "-o", "json"))
+
+    def wait_healthy(self) -> Host:
+        """Returns the primary, once every replica could replace it and the Raft leadership has moved away from it."""
+
+        def primary() -> Host | None:
+            view = self.view()
+            members = all(member["server"] == "running" and not member["why_not"] for member in view["members"])
+            settled = view["leader"] and (view["leader"] != view["primary"] or len(self.hosts) == 1)
+            healthy = view["phase"] == "serving" and view["sync"]["mode"] != "degraded" and members and settled
+            return self.hosts[int(view["primary"]) - 1] if healthy else None
+
+        host = wait_for("a healthy cluster", primary)
+        assert host
+        return host
+
+    def set_durability(self, durability: str) -> None:
+        self.wait_healthy()
+        self.ctl("config", "set", f"durability={durability}")
+        wait_for("the replication mode", lambda: (self.view()["sync"]["mode"] == "async") == (durability == "async"))
+
+    def servers(self) -> list[set[int]]:
+        return [host.pids_of(os.path.basename(self.install.server)) for host in self.hosts]
+
+    def client(self, host: Host, port: int = SERVER) -> Client:
+        return Client(self.install, port, "app", host.address)
+
+    def writer(self, host: Host, port: int = SERVER) -> Writer:
+        return Writer(self.client(host, port).session, next(_first_rows))
+
+    def create_big_table(self) -> None:
+        """131,072 rows, about 35 MB."""
+        text = DIGEST.format("concat(id, '')")
+        doublings = "".join(f"INSERT INTO big SELECT id + {2**bit}, repeat({text}, 8) FROM big;" for bit in range(17))
+        table = "CREATE TABLE big (id int PRIMARY KEY, w varchar(300)); INSERT INTO big VALUES (0, '');"
+        self.client(self.wait_healthy()).sql(table + doublings)
+
+
+@contextmanager
+def started(members: int) -> Iterator[HostCluster]:
+    # It may download the server, which the private network cannot.
+    install, home = Install(), directory()
+    enter_private_network()
+    with ExitStack() as stack:
+        hosts = []
+        for number in range(1, members + 1):
+            hosts.append(Host(home, number))
+            stack.callback(hosts[-1].remove)
+        cluster = HostCluster(install, home, hosts)
+        cluster.start()
+        yield cluster

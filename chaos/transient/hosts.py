@@ -1,0 +1,153 @@
+"""Hosts with a network namespace, a volume and cgroups of their own, and the faults that they can have."""
+
+import ctypes
+import os
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from commands import run, wait_for
+from machine import USER, directory
+
+CLIENT = "10.77.0.254"
+_CLONE_NEWNET = 0x40000000
+
+
+def enter_private_network() -> None:
+    """Moves this thread into a new network namespace, whose only link is the bridge to the hosts."""
+    if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET) != 0:
+        raise OSError(ctypes.get_errno(), "cannot create a network namespace")
+    run("mount", "--mkdir", "-t", "tmpfs", "none", "/run/netns")
+    _ip("link set lo up", "link add wire up type bridge", f"address add {CLIENT}/24 dev wire")
+
+
+def _ip(*commands: str, namespace: str = "") -> None:
+    run("ip", *(["-netns", namespace] if namespace else []), "-batch", "-", stdin="\n".join(commands))
+
+
+class Host:
+    def __init__(self, parent: Path, number: int) -> None:
+        self.number, self.name, self.address = number, f"m{number}", f"10.77.0.{number}"
+        self.home = directory(parent, self.name)
+        self.volume = directory(self.home, "db")
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.commands: dict[str, list[str | Path]] = {}
+        self.groups = {kind: Path(f"/sys/fs/cgroup/{kind}/regent-{parent.name}-{number}") for kind in ("cpu", "freezer", "blkio")}
+        for group in self.groups.values():
+            group.mkdir()
+        _ip(f"netns add {self.name}", f"link add v{number} up master wire type veth peer name eth0 netns {self.name}")
+        _ip(f"address add {self.address}/24 dev eth0", "link set eth0 up", "link set lo up", namespace=self.name)
+        run("mkfs.ext4", "-q", "-E", f"root_owner={USER}:{USER}", self.home / "image", "4g")
+        run("mount", "-o", "loop", self.home / "image", self.volume)
+
+    def start(self, name: str) -> None:
+        enter = "".join(f"echo $$ >{group}/cgroup.procs; " for group in self.groups.values())
+        with (self.home / "log").open("a") as log:
+            command = ["sh", "-c", enter + 'exec "$@"', "-", *self._inside(), *self.commands[name]]
+            self.processes[name] = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def kill(self, name: str) -> None:
+        process = self.processes.pop(name)
+        process.kill()
+        process.wait(60)
+
+    def remove(self) -> None:
+        for name in list(self.processes):
+            self.kill(name)
+        wait_for("the host's processes to end", lambda: not self._pids(), 60, pause=0.05)
+        for group in self.groups.values():
+            group.rmdir()
+        run("umount", "--lazy", self.volume)
+        (self.home / "image").unlink()
+
+    def pids_of(self, program: str) -> set[int]:
+        found = set()
+        for pid in self._pids():
+            with suppress(OSError):
+                arguments = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
+                parent = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[1]
+                # A process that PostgreSQL has just forked still has the postmaster's arguments.
+                if os.path.basename(arguments[0]) == program and Path(f"/proc/{parent}/comm").read_text().strip() != program:
+                    found.add(pid)
+        return found
+
+    @contextmanager
+    def pause(self) -> Iterator[None]:
+        """The whole host stops, as in a VM migration."""
+        with self._limit("freezer", "state", "FROZEN", "THAWED"), self._filter("iif eth0 drop", "oif eth0 drop"):
+            yield
+
+    @contextmanager
+    def net(self) -> Iterator[None]:
+        """The links to the other members are down. Clients still reach the host."""
+        with self._filter(f"iif eth0 ip saddr != {CLIENT} drop", f"oif eth0 ip daddr != {CLIENT} drop"):
+            yield
+
+    @contextmanager
+    def loss(self) -> Iterator[None]:
+        with self._filter(f"iif eth0 ip saddr != {CLIENT} numgen random mod 10 0 drop", "accept"):
+            yield
+
+    @contextmanager
+    def disk(self) -> Iterator[None]:
+        run("fsfreeze", "--freeze", self.volume)
+        try:
+            yield
+        finally:
+            run("fsfreeze", "--unfreeze", self.volume)
+
+    @contextmanager
+    def iops(self) -> Iterator[None]:
+        device = run("mountpoint", "--fs-devno", self.volume).strip()
+        with self._limit("blkio", "throttle.write_iops_device", f"{device} 100", f"{device} 0"):
+            yield
+
+    @contextmanager
+    def cpu(self) -> Iterator[None]:
+        with self._limit("cpu", "cfs_quota_us", "50000", "-1"):
+            yield
+
+    @contextmanager
+    def agent(self) -> Iterator[None]:
+        with self._down("agent"):
+            yield
+
+    @contextmanager
+    def crash(self) -> Iterator[None]:
+        """All processes die, and the kernel closes their connections."""
+        with self._down("agent"), self._down("supervisor"):
+            yield
+
+    @contextmanager
+    def _down(self, name: str) -> Iterator[None]:
+        self.kill(name)
+        try:
+            yield
+        finally:
+            self.start(name)
+
+    @contextmanager
+    def _limit(self, kind: str, name: str, during: str, after: str) -> Iterator[None]:
+        file = self.groups[kind] / f"{kind}.{name}"
+        file.write_text(during)
+        try:
+            yield
+        finally:
+            file.write_text(after)
+
+    @contextmanager
+    def _filter(self, incoming: str, outgoing: str) -> Iterator[None]:
+        rules = {"input": incoming, "postrouting": outgoing}
+        chains = "".join(f"chain {hook} {{ type filter hook {hook} priority 0; {rule}; }}; " for hook, rule in rules.items())
+        run(*self._inside(), "nft", f"table ip fault {{ {chains} }}")
+        try:
+            yield
+        finally:
+            run(*self._inside(), "nft", "delete table ip fault")
+
+    def _inside(self) -> list[str]:
+        return ["nsenter", f"--net=/run/netns/{self.name}"]
+
+    def _pids(self) -> list[int]:
+        return [int(pid) for pid in (self.groups["cpu"] / "cgroup.procs").read_text().split()]
