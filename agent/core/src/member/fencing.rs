@@ -13,6 +13,8 @@ use crate::time::{Clocks, Deadline};
 
 /// After this many renewal intervals without a grant, the primary may have lost the quorum.
 const MISSED_RENEWALS: u32 = 3;
+/// A shorter gap between grants says nothing about the quorum, however short the lease is.
+const JITTER: Duration = Duration::from_secs(1);
 
 /// What the supervisor does when the lease expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +93,7 @@ impl Member {
     }
 
     pub(crate) fn misses_renewals(&self, now: Clocks) -> bool {
-        self.unconfirmed_for(now) > self.state.settings.renew_interval() * MISSED_RENEWALS
+        self.unconfirmed_for(now) > (self.state.settings.renew_interval() * MISSED_RENEWALS).max(JITTER)
     }
 
     /// Whether a successor may serve by now, so that reads here could be stale. The rest of the lease is for an agent restart.

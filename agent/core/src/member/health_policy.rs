@@ -111,7 +111,9 @@ impl Member {
         let candidates = || self.others().into_iter().filter(|id| self.state.is_candidate(*id));
         let healthy: BTreeSet<MemberId> = self.others().into_iter().filter(|id| !self.sync.is_impaired(*id, now)).collect();
         let can_freeze = self.state.sync.mode != SyncMode::Sync || enough(&self.state, &healthy);
-        if can_freeze && candidates().any(|id| healthy.contains(&id)) {
+        // A promotion can arrive before the state that has the new sync set. The replicas have just answered its freeze.
+        let is_just_promoted = self.live_epoch() > Some(self.state.epoch);
+        if is_just_promoted || (can_freeze && candidates().any(|id| healthy.contains(&id))) {
             return Some(patience);
         }
         let is_shared = candidates().any(|id| self.sync.peer(id, now).is_some_and(|peer| peer.stalled));
