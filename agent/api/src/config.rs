@@ -77,6 +77,8 @@ fn lay_over(whole: &mut Value, patch: Value, defaults: &Value) {
 
 #[cfg(test)]
 mod tests {
+    use regent_core::settings::Acknowledge;
+
     use super::*;
 
     fn tolerant(ms: u64) -> Settings {
@@ -110,5 +112,41 @@ mod tests {
         let unsynchronised = patched(&tuned, json!({ "durability": "async" }));
         assert_eq!((unsynchronised.lease_ms, unsynchronised.health_budget_ms), (7000, 9000));
         assert_eq!(patched(&unsynchronised, json!({ "durability": "sync" })), tuned);
+    }
+
+    #[test]
+    fn a_patch_changes_what_it_names_and_null_restores_the_default() {
+        let current = Settings { required_acks: 2, ..Settings::default() };
+        let patch = json!({ "failover": { "max_lag": 7 }, "durability": "strict" });
+        let patched = settings(patch, &current, EngineKind::Mysql, true).expect("safe");
+        assert_eq!((patched.required_acks, patched.failover.max_lag), (2, 7));
+        let restored = settings(json!({ "required_acks": null }), &patched, EngineKind::Mysql, true).expect("safe");
+        assert_eq!((restored.required_acks, restored.failover.max_lag), (0, 7));
+        let put = settings(json!({ "required_acks": 1 }), &patched, EngineKind::Mysql, false).expect("safe");
+        assert_eq!((put.required_acks, put.failover.max_lag), (1, Settings::default().failover.max_lag));
+    }
+
+    #[test]
+    fn what_an_acknowledgement_says_changes_only_where_it_is_named() {
+        let disk = Settings::default();
+        let acknowledge = |body: Value, current: &Settings, engine, merge| {
+            shown(&settings(body, current, engine, merge).expect("safe"))["acknowledge"].clone()
+        };
+        assert_eq!(acknowledge(json!({ "required_acks": 1 }), &disk, EngineKind::Mysql, true), "disk");
+        assert_eq!(acknowledge(json!({ "required_acks": 1 }), &disk, EngineKind::Mysql, false), "disk");
+        assert_eq!(acknowledge(json!({ "acknowledge": null }), &disk, EngineKind::Mysql, true), "memory", "the default");
+        assert_eq!(acknowledge(json!({ "acknowledge": null }), &disk, EngineKind::Postgres, true), "disk");
+        let memory = Settings { acknowledge: Acknowledge::Memory, ..disk };
+        assert_eq!(acknowledge(json!({ "acknowledge": "disk" }), &memory, EngineKind::Mariadb, true), "disk");
+        assert_eq!(acknowledge(json!({}), &memory, EngineKind::Mariadb, false), "memory");
+    }
+
+    #[test]
+    fn unknown_and_unsafe_settings_are_refused() {
+        let unknown = settings(json!({ "leese_ms": 1 }), &Settings::default(), EngineKind::Mysql, true).expect_err("unknown");
+        assert!(unknown.to_string().contains("leese_ms"), "{unknown}");
+        let patch = json!({ "stop_budget_ms": 2900 });
+        let unsafe_lease = settings(patch, &Settings::default(), EngineKind::Mysql, true).expect_err("unsafe");
+        assert!(unsafe_lease.to_string().contains("stop_budget 2900"), "{unsafe_lease}");
     }
 }

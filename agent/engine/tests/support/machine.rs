@@ -220,6 +220,9 @@ impl Host for TestHost {
                     expects_spaces: true,
                     sees_crowds: true,
                     has_diagnostics: false,
+                    can_suspend: false,
+                    suspended: false,
+                    expiry: Default::default(),
                 })),
                 Ask::Arm { .. } | Ask::Suspend { .. } | Ask::Disarm { .. } | Ask::Exit => Ok(Done::Ok),
             }

@@ -364,6 +364,9 @@ mod tests {
             expects_spaces: true,
             sees_crowds: true,
             has_diagnostics: true,
+            can_suspend: false,
+            suspended: false,
+            expiry: Default::default(),
         })
     }
 
