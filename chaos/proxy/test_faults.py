@@ -205,11 +205,14 @@ def test_no_session_survives_a_possible_loss_of_commits(cluster, proxy):
 
 def test_a_dead_client_loses_its_lock_and_a_slow_reader_keeps_its_session(proxy):
     slow, dead, other = Session(proxy.port), Session(proxy.port, LOCK.format(7)), Session(proxy.port)
+    if not POSTGRES:
+        # The server's own limit for a slow reader is as long as the proxy's for a dead client.
+        slow.sql("SET SESSION net_write_timeout = 600")
     slow.send("SELECT repeat('x', 15000000)")
     # Keepalive does not apply while a reply is unacknowledged. This one comes late, so the slow reader would time out first.
     dead.send(f"SELECT {SLEEP}(4)")
     dead.drop_incoming_packets()
-    wait_for("the dead client's lock", lambda: other.value(LOCK.format(7).removeprefix("SELECT")), seconds=60, pause=0.5)
+    wait_for("the dead client's lock", lambda: other.value(LOCK.format(7).removeprefix("SELECT")), seconds=120, pause=0.5)
     assert len(slow.receive()) == 15_000_000
 
 

@@ -1,6 +1,7 @@
 """Faults that end by themselves cost no server, no session and no open transaction."""
 
 import itertools
+import threading
 import time
 from contextlib import ExitStack
 
@@ -11,7 +12,7 @@ from workload import Session
 
 STALLS = """pause:primary:2 pause:all:4 pause:replicas:4 net:primary:2 net:all:4 loss:all:30 disk:primary:4 disk:all:4 disk:all:15
     agent:primary:8 agent:replicas:8 iops:all:30 cpu:primary:20"""
-LONG = """sync-pause:primary:4.8 sync-agent:primary:10 sync-net:all:30 sync-pause:all:20 sync-iops:primary:20
+LONG = """sync-pause:primary:4.8 sync-agent:primary:10 sync-net:all:30 sync-pause:all:28 sync-iops:primary:20
     strict-pause:replicas:12 async-net:all:12 async-agent:primary:10"""
 
 
@@ -28,22 +29,27 @@ def load(cluster, primary, kind):
     return [Session(client, updates, 0)] if kind == "iops" else []
 
 
+def idle_transaction(fault_has_ended):
+    """Sends nothing during the fault, so that only TCP keepalive watches the connection."""
+    yield f"BEGIN; INSERT INTO written VALUES (-{int(time.time())}); SELECT 1;"
+    fault_has_ended.wait(600)
+    yield from itertools.repeat("SELECT 1;")
+
+
 def survives(cluster, case):
     kind, where, seconds = case.split(":")
     primary = cluster.wait_healthy()
     hit = {"primary": [primary], "replicas": [host for host in cluster.hosts if host != primary], "all": cluster.hosts}[where]
     before = cluster.servers(), cluster.view()["epoch"]
-    # A router is part of its agent, and gives up on a peer that acknowledges no packet for 15 s.
-    has_router = (kind != "agent" or primary not in hit) and (kind != "pause" or float(seconds) < 10)
-    writers = [cluster.writer(primary), *([cluster.writer(primary, ROUTER)] if has_router else [])]
-    statements = itertools.chain(
-        [f"BEGIN; INSERT INTO written VALUES (-{int(time.time())}); SELECT 1;"], itertools.repeat("SELECT 1;")
-    )
-    sessions = [*writers, Session(cluster.client(primary).session, statements, 0.5)]
+    # A router is part of its agent.
+    routers = [host for host in cluster.hosts if kind != "agent" or host not in hit]
+    writers, fault_has_ended = [cluster.writer(primary), *(cluster.writer(host, ROUTER) for host in routers)], threading.Event()
+    sessions = [*writers, Session(cluster.client(primary).session, idle_transaction(fault_has_ended), 0.5)]
     with ExitStack() as clients:
         for session in sessions:
             clients.enter_context(session.running())
         with ExitStack() as fault:
+            fault.callback(fault_has_ended.set)
             for session in load(cluster, primary, kind):
                 fault.enter_context(session.running())
             for host in hit:

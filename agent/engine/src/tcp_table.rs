@@ -4,10 +4,10 @@ use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, SocketAddr};
 
-/// Retransmissions without an acknowledgement. They back off from 200 ms, so six take at least 12 s.
-const RETRANSMISSIONS: u32 = 6;
+/// Retransmissions without an acknowledgement. They back off from 200 ms, so the eighth is the first after 30 s without a network.
+const RETRANSMISSIONS: u32 = 8;
 /// Window probes without an answer. A slow reader's kernel answers them. They back off in the same way.
-const PROBES: u32 = 6;
+const PROBES: u32 = 8;
 /// How the field `tr:tm->when` begins while the peer's window is closed.
 const WINDOW_PROBE_TIMER: &str = "04:";
 
@@ -61,10 +61,10 @@ mod tests {
     fn a_peer_is_dead_when_it_answers_neither_data_nor_window_probes() {
         for (timers, is_dead) in [
             ("01:00000100 0000000A 999 0", true),
-            ("01:00000100 00000002 999 0", false),
-            ("04:00000100 00000000 999 6", true),
+            ("01:00000100 00000007 999 0", false),
+            ("04:00000100 00000000 999 8", true),
             ("04:00000100 00000000 999 0", false),
-            ("02:00000100 00000000 999 7", false),
+            ("02:00000100 00000000 999 9", false),
         ] {
             let line = format!("7: 0100000A:1538 0200000A:C350 01 00000010:00000000 {timers} 4711 2");
             assert_eq!(dead_peer(&line, 5432), "10.0.0.2:50000".parse().ok().filter(|_| is_dead), "{timers}");

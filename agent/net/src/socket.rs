@@ -13,8 +13,10 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// Unanswered questions that end the connection.
 const KEEPALIVE_COUNT: u32 = 3;
-/// Data that nobody acknowledged for this long ends the connection; milliseconds.
-pub(crate) const USER_TIMEOUT_MS: u32 = 15_000;
+/// A peer that acknowledges nothing for this long is dead, ms. It also replaces the keepalive count.
+///
+/// Sessions must survive 30 s without a network. Retransmissions back off, so the first one after that can come at 51 s or later.
+const USER_TIMEOUT_MS: u32 = 60_000;
 
 /// Sets `stream` up for forwarding. A kernel that refuses one of these options still forwards.
 pub fn prepare(stream: &TcpStream) {

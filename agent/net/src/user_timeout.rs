@@ -10,10 +10,10 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::SockRef;
 
-use crate::socket::{USER_TIMEOUT_MS, be_patient};
+use crate::socket::be_patient;
 
 /// How often [`UserTimeout::review`] must be called.
-pub const REVIEW_INTERVAL: Duration = Duration::from_millis(USER_TIMEOUT_MS as u64 / 3);
+pub const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The state of the timeout on one socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -105,10 +105,11 @@ const DEFAULTS: &[&str] = &[
     // After a crash or a rewind: once for each volume, and not for each file.
     "recovery_init_sync_method = syncfs",
     "max_standby_streaming_delay = 5s",
+    // An idle session must survive 30 s without a network.
     // No `tcp_user_timeout`: it also disconnects clients that read slowly. See `dead_clients`.
-    "tcp_keepalives_idle = 5",
-    "tcp_keepalives_interval = 2",
-    "tcp_keepalives_count = 3",
+    "tcp_keepalives_idle = 10",
+    "tcp_keepalives_interval = 5",
+    "tcp_keepalives_count = 10",
 ];
 
 /// Read after the users' settings; the last one's values come with an order.

@@ -16,7 +16,7 @@ async fn a_client_that_pauses_in_a_large_result_gets_every_row() {
     let mut rows = sqlx::raw_sql("SELECT repeat('x', 65536) FROM generate_series(1, 1000)").fetch(&mut client);
     rows.try_next().await.expect("the first row");
     // Longer than a dead client keeps its session.
-    tokio::time::sleep(Duration::from_secs(16)).await;
+    tokio::time::sleep(Duration::from_secs(65)).await;
     primary.engine.end_dead_clients(LONG).await.expect("check for dead clients");
     let rest = tokio::time::timeout(LONG, rows.try_fold(0, async |count, _| Ok(count + 1))).await;
     assert_eq!(rest.expect("in time").expect("the other rows"), 999);
