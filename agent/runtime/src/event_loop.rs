@@ -22,7 +22,7 @@ mod status;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 pub(crate) use event::Event;
@@ -224,11 +224,13 @@ impl Runtime {
         let now = clock::now();
         self.shared.turned_ms.store(u64::try_from(now.raw.as_millis()).unwrap_or(0), Ordering::Relaxed);
         let up = self.member.wants_probes();
-        let serving = self.member.is_serving();
-        if self.shared.server_up.swap(up, Ordering::Relaxed) != up
-            || self.shared.serving.swap(serving, Ordering::Relaxed) != serving
+        let changes = |flag: &AtomicBool, value| flag.swap(value, Ordering::Relaxed) != value;
+        let shared = &self.shared;
+        if changes(&shared.server_up, up)
+            | changes(&shared.serving, self.member.is_serving())
+            | changes(&shared.suspended, self.member.is_suspended())
         {
-            self.shared.probe_now.notify_waiters();
+            shared.probe_now.notify_waiters();
         }
         let pace = self.member.status_pace(now);
         self.shared.status_pace.send_if_modified(|before| std::mem::replace(before, pace) != pace);

@@ -37,6 +37,8 @@ pub(crate) struct Shared {
     pub(crate) stateful_set: Option<String>,
     pub(crate) events: mpsc::Sender<Event>,
     pub(crate) server_up: AtomicBool,
+    /// See [`regent_core::member::Member::is_suspended`].
+    pub(crate) suspended: AtomicBool,
     /// As a number (see [`regent_api::ServerFacts`]); 0 while it is not known.
     pub(crate) server_version: AtomicU32,
     pub(crate) serving: AtomicBool,

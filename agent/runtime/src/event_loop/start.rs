@@ -229,6 +229,7 @@ fn share(
         stateful_set: in_pod.map(|in_pod| members::database_set(&in_pod.stateful_set(), config.witness).to_owned()),
         events,
         server_up: AtomicBool::new(false),
+        suspended: AtomicBool::new(false),
         server_version: AtomicU32::new(0),
         serving: AtomicBool::new(false),
         wrote_last: AtomicBool::new(false),

@@ -93,6 +93,11 @@ impl Prober {
         self.state.borrow().settings.probe_timeout()
     }
 
+    /// A suspended server is not probed. The connections would queue up, and fill its connection table when it resumes.
+    fn is_suspended(&self) -> bool {
+        self.shared.suspended.load(Ordering::Relaxed)
+    }
+
     /// Waits until the next look is due, for no longer than `longest`, or for news of the server.
     async fn pause(&self, longest: Duration) {
         let (begun, mut pace) = (Instant::now(), self.shared.status_pace.subscribe());
@@ -111,7 +116,7 @@ impl Prober {
     async fn status(self) {
         loop {
             self.pause(REST).await;
-            if !self.shared.server_up.load(Ordering::Relaxed) {
+            if !self.shared.server_up.load(Ordering::Relaxed) || self.is_suspended() {
                 self.shared.conditions.note(Source::Probe("kept"), None);
                 continue;
             }
@@ -148,7 +153,7 @@ impl Prober {
         let (mut period, mut knocks) = (SLOW_PERIOD, 0_u32);
         loop {
             tick::rest(std::mem::replace(&mut period, SLOW_PERIOD)).await;
-            if !wanted(&self.shared) {
+            if !wanted(&self.shared) || self.is_suspended() {
                 self.shared.conditions.note(Source::Probe(kind.as_str()), None);
                 continue;
             }
@@ -304,6 +309,9 @@ impl Prober {
         loop {
             let soon = serving_since.is_some_and(|since| since.elapsed() < ATTACHED_SOON_FOR);
             self.pause(if soon { ATTACHED_SOON } else { REST }).await;
+            if self.is_suspended() {
+                continue;
+            }
             self.keep_places().await;
             if !self.shared.serving.load(Ordering::Relaxed) {
                 serving_since = None;
