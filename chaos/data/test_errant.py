@@ -1,5 +1,7 @@
 """Maintenance statements on a MySQL or MariaDB replica cost no reclone. A write there still does."""
 
+import json
+
 import pytest
 from cluster import Cluster
 from commands import wait_for, wait_for_answer
@@ -14,6 +16,8 @@ INSERT = "INSERT INTO t VALUES ();"
 @pytest.fixture(scope="module")
 def shop():
     with Cluster(3) as shop:
+        # The default, which leaves time for a switchover between two uploads.
+        del shop.config["backup"]["interval_s"]
         shop.start().db.sql("CREATE TABLE t (id int AUTO_INCREMENT PRIMARY KEY)")
         converge(shop)
         shop.wait_for_base()
@@ -66,9 +70,13 @@ def test_replication_continues_under_writes(shop, no_reclone):
 @pytest.mark.parametrize("target", [0, 1], ids=["to it", "to the other"])
 def test_a_switchover_follows_at_once(shop, no_reclone, target):
     members = replicas(shop)
+    # The archive lacks this commit, and a repair on MariaDB takes it out of the replica's binlog.
+    shop.db.sql(INSERT)
     maintain(members[0])
     shop.ctl("switchover", "--to", members[target].name, "--yes")
     assert shop.primary() is members[target]
+    shop.archived()
+    assert json.loads(shop.ctl("backup", "status", "-o", "json"))["gaps"] == 0
 
 
 def test_the_archive_stays_restorable(shop):

@@ -71,6 +71,8 @@ pub(crate) struct Shared {
     /// Why the data volume cannot be used.
     pub(crate) unmounted: watch::Sender<Option<String>>,
     pub(crate) errant: watch::Sender<Option<crate::server::errant::Suspects>>,
+    /// MariaDB: the [amount](regent_core::Position::amount) at which the last repair of errant transactions reset the binlog.
+    pub(crate) binlog_reset_at: AtomicU64,
     /// For the start that runs.
     pub(crate) aid: watch::Sender<Aid>,
     /// No majority has been heard of for a whole lease.

@@ -11,6 +11,7 @@ use regent_node::state::backup_status;
 use tokio::time::Instant;
 
 use crate::server::probes::Prober;
+use crate::shared::Shared;
 use crate::tick;
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -48,10 +49,7 @@ impl Prober {
 
     /// Whether the server keeps anything for the backups now, or may: where there are none it is asked no more.
     async fn keep_log(&self, keeps: bool) -> bool {
-        let exchange = self.shared.exchange.clone();
-        let told = tokio::task::spawn_blocking(move || backup_status::read(&exchange)).await.ok().flatten();
-        let room = self.shared.volume.borrow().map(|volume| volume.free_bytes);
-        let stored = told.and_then(|told| stored(told, clock::wall_ms(), room));
+        let stored = archived(&self.shared).await;
         if stored.is_none() && !keeps {
             return false;
         }
@@ -63,6 +61,14 @@ impl Prober {
             }
         }
     }
+}
+
+/// How far the archive reaches, as this member's archiver has last reported it.
+pub(crate) async fn archived(shared: &Shared) -> Option<Stored> {
+    let exchange = shared.exchange.clone();
+    let told = tokio::task::spawn_blocking(move || backup_status::read(&exchange)).await.ok().flatten();
+    let room = shared.volume.borrow().map(|volume| volume.free_bytes);
+    stored(told?, clock::wall_ms(), room)
 }
 
 /// `None`: nobody makes backups, or they have nothing yet.

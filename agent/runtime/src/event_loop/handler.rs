@@ -76,7 +76,9 @@ impl PeerHandler for Handler {
                 Some(obstacle) => PeerReply::Obstacle(obstacle),
                 None => PeerReply::NotLeader(self.leader()),
             },
-            PeerRequest::Preflight(check) => PeerReply::Preflight(preflight::answer(self.engine.as_deref(), check).await),
+            PeerRequest::Preflight(check) => {
+                PeerReply::Preflight(preflight::answer(&self.shared, self.engine.as_deref(), check).await)
+            }
             PeerRequest::ProbeServer(member) => PeerReply::Obstacle(reachability::probe(&self.shared, member).await),
             PeerRequest::CoverErrant(gtids) => errant::cover(self.engine.as_deref(), &gtids).await,
             PeerRequest::Retire { member, force, dry_run } => members::retire(&self.shared, member, force, dry_run).await,

@@ -249,6 +249,7 @@ fn share(
         unreachable: watch::Sender::default(),
         unmounted: watch::Sender::default(),
         errant: watch::Sender::default(),
+        binlog_reset_at: AtomicU64::new(0),
         aid: watch::Sender::default(),
         cut_off: AtomicBool::new(false),
         cluster_wanted: AtomicU64::new(0),

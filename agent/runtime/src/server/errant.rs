@@ -5,6 +5,7 @@
 //!                       └─ MariaDB: follow again, which inspects and resets the binlog (`ops::errant`)
 //! ```
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use regent_engine::traits::{DatabaseEngine, ErrantTransactions};
 use regent_engine::{Fault, Status};
 use tokio::time::timeout;
 
+use crate::data::log_retention;
 use crate::event_loop::Event;
 use crate::shared::Shared;
 
@@ -63,6 +65,19 @@ pub(crate) fn observe(shared: &Shared, mut status: Status) -> Status {
         shared.errant.send_replace(suspects);
     }
     status
+}
+
+/// Whether a promotion of this MariaDB replica, which holds `position`, would leave a gap in the binlog archive. A new primary
+/// archives from its own binlog, and that begins at its last reset.
+pub(crate) async fn would_break_archive(shared: &Shared, position: &Position) -> bool {
+    if !matches!(position, Position::Mariadb(_)) {
+        return false;
+    }
+    let Some(archived) = log_retention::archived(shared).await else { return false };
+    let needs_reset = primary(shared).is_some_and(|primary| errant::suspects(shared.me, position, &primary).is_some());
+    let reset_at = shared.binlog_reset_at.load(Ordering::Relaxed);
+    // A restore may have taken the server back to before the reset.
+    needs_reset || (archived.position.amount() < reset_at && reset_at <= position.amount())
 }
 
 /// Sleeps until there are suspects.

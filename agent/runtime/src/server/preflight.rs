@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::reachability;
+use super::{errant, reachability};
 use crate::event_loop::Event;
 use crate::shared::Shared;
 
@@ -31,6 +31,8 @@ const RETRY: Duration = Duration::from_millis(200);
 const ASK_LEADER: Duration = Duration::from_secs(5);
 /// So many blockers are named.
 const NAMED: usize = 3;
+const ARCHIVE_BEHIND: &str =
+    "the repair of an errant transaction resets its binlog, and the archive has not reached that point yet";
 
 /// What the checks need. A witness has no engine.
 #[derive(Clone)]
@@ -121,7 +123,7 @@ impl Preflight {
     /// `None`: the member's agent is too old to check.
     async fn ask(&self, member: MemberId, check: Check) -> Option<Readiness> {
         if member == self.shared.me {
-            return Some(answer(self.engine.as_deref(), check).await);
+            return Some(answer(&self.shared, self.engine.as_deref(), check).await);
         }
         match self.shared.consensus().call(member, PeerRequest::Preflight(check), LIMIT + QUERY).await {
             Ok(PeerReply::Preflight(readiness)) => Some(readiness),
@@ -132,11 +134,11 @@ impl Preflight {
 }
 
 /// Checks the local server.
-pub(crate) async fn answer(engine: Option<&dyn DatabaseEngine>, check: Check) -> Readiness {
+pub(crate) async fn answer(shared: &Shared, engine: Option<&dyn DatabaseEngine>, check: Check) -> Readiness {
     let Some(engine) = engine else { return Readiness::Blocked("a witness has no database".to_owned()) };
     let checked = match check {
         Check::Primary => check_primary(engine).await,
-        Check::Replica(position) => check_replica(engine, &position).await,
+        Check::Replica(position) => check_replica(shared, engine, &position).await,
     };
     checked.unwrap_or_else(|error| Readiness::Blocked(format!("its server does not answer ({error})")))
 }
@@ -160,11 +162,14 @@ async fn check_primary(engine: &dyn DatabaseEngine) -> Result<Readiness, EngineE
     Ok(Readiness::Blocked(lasting.join(", ")))
 }
 
-async fn check_replica(engine: &dyn DatabaseEngine, position: &Position) -> Result<Readiness, EngineError> {
+async fn check_replica(shared: &Shared, engine: &dyn DatabaseEngine, position: &Position) -> Result<Readiness, EngineError> {
     let until = Instant::now() + LIMIT;
     loop {
         let status = engine.status(QUERY).await?;
         if status.position.contains(position) && status.applied() >= Some(position.amount()) {
+            if errant::would_break_archive(shared, &status.position).await {
+                return Ok(Readiness::Blocked(ARCHIVE_BEHIND.to_owned()));
+            }
             return Ok(Readiness::Ready(status.position));
         }
         if Instant::now() >= until {

@@ -1,5 +1,6 @@
 //! Keeps harmless errant transactions from being taken for a diverged history.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use regent_core::{EngineKind, Position};
@@ -33,6 +34,9 @@ impl Operator {
         let Some(found) = self.inspect(&began_at, deadline, superseded).await? else { return Ok(false) };
         sleep(QUIET).await;
         errant.repair(&found, &began_at, REPAIR).await?;
+        // Not `found`, which includes the removed transactions: the archive of an idle primary would never reach it.
+        let now = self.engine.status(SHORT).await.map_or_else(|_| found.amount(), |status| status.position.amount());
+        self.shared.binlog_reset_at.store(now, Ordering::Relaxed);
         tracing::warn!(%found, "Reset the binlog to remove errant transactions that changed no data. Use FLUSH LOCAL on a replica");
         Ok(true)
     }
