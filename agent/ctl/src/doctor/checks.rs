@@ -11,7 +11,7 @@ use regent_core::message::ServerStatus;
 use regent_core::view::{ClusterView, MemberView};
 
 use super::facts::{Fact, Facts, Missing};
-use super::report::{Finding, Report, Status, Verdict, failed, not_checked};
+use super::report::{Finding, Report, Status, Verdict, failed, not_checked, skipped};
 
 type Verdicts = Fact<Vec<Verdict>>;
 
@@ -37,6 +37,9 @@ const CHECKS: [(&str, Check); 14] = [
     ("backups", Check::EachMember(backups::archiver)),
 ];
 
+/// In a stopped cluster, these checks would only report the stop as a fault of each member.
+const NEED_SERVERS: [&str; 4] = ["failover", "members", "ports", "backups"];
+
 const START_AGENT: &str = "On its host, read `journalctl -u regent-agent` and start the agent (Kubernetes: `kubectl describe pod`). \
                            If it runs, check the address, the firewall and the certificates.";
 
@@ -50,6 +53,9 @@ pub(super) fn run(facts: &Facts) -> Report {
     for (name, check) in CHECKS {
         match (&facts.cluster, check) {
             (None, _) => add(name, None, Err(Missing::Unreachable("no agent responded".to_owned()))),
+            (Some(view), _) if view.stopped && NEED_SERVERS.contains(&name) => {
+                add(name, None, Ok(vec![skipped("the cluster is stopped")]));
+            }
             (Some(view), Check::Cluster(check)) => add(name, None, check(facts, view)),
             (Some(_), Check::EachMember(check)) => facts.members().for_each(|one| add(name, Some(one), check(facts, one))),
         }

@@ -67,7 +67,7 @@ pub(super) fn timings(facts: &Facts, _view: &ClusterView) -> Verdicts {
                 "no stall tolerance is set: a primary whose host stalls for {} ms is replaced",
                 settings.silence().as_millis()
             ),
-            "Upgrade all agents, then run `regentctl config set stall_tolerance_ms=5000`.",
+            "Run `regentctl config set stall_tolerance_ms=5000`. All agents must be of version 0.2 or later.",
         ),
         ms => ok(format!("the primary rides through stalls of {ms} ms")),
     }])

@@ -87,6 +87,15 @@ fn each_obstacle_to_a_failover_is_found() {
 }
 
 #[test]
+fn a_stopped_cluster_has_one_problem() {
+    let stop = |view: &mut ClusterView| {
+        view.stopped = true;
+        view.members.iter_mut().for_each(|one| one.server = ServerStatus::Stopped);
+    };
+    assert_problems(&cluster(stop), "Failed primary");
+}
+
+#[test]
 fn two_servers_and_a_witness_survive_a_loss_unless_durability_is_strict() {
     let mut facts = cluster(|view| {
         view.members[2] = MemberView { server: ServerStatus::Witness, volume: None, version: String::new(), ..member(3) };
