@@ -41,6 +41,11 @@ rows:
     needs: [root]
     seconds: 300
     run: chaos/transient/run.sh $ENGINE test_permanent.py -s
+  - name: busy-machine
+    needs: [root, micromamba]
+    seconds: 240
+    # The full hour would exceed the budget.
+    run: LOAD_SECONDS=${LOAD_SECONDS:-180} chaos/data/run.sh $ENGINE test_busy_machine.py -s
   - name: switchover
     seconds: 60
     run: chaos/test.sh --test live_switchover -- --nocapture

@@ -1,4 +1,4 @@
-# Makes demo.sh use debug binaries, and a longer lease to match. Source this file.
+# Makes demo.sh use debug binaries. Source this file.
 # shellcheck shell=bash
 
 # use_debug_image CHECKOUT

@@ -31,8 +31,7 @@ def create(cpu_limit=None):
     if cpu_limit:
         # The agent has a limit of its own, so this default applies to the database container.
         PROD.apply("v1", "LimitRange", "cpu", spec={"limits": [{"type": "Container", "default": {"cpu": cpu_limit}}]})
-    # The empty `pod` drops the suite's timings.
-    shop = Database().create(members=3, backup={"store": "none"}, pod={})
+    shop = Database().create(members=3, backup={"store": "none"})
     shop.wait_for_condition("Redundant", 900)
     shop.wait_until_ready()
     return shop

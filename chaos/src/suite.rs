@@ -94,8 +94,6 @@ pub struct Fault {
     pub durability: Durability,
     /// Whether it cuts networks.
     pub network: bool,
-    /// Whether it needs a lease of 10 s: an agent must be back within it, on a loaded machine too.
-    pub slow: bool,
     /// Whether it cuts power.
     pub power: bool,
     run: for<'r, 'a> fn(&'r mut Round<'a>) -> Running<'r>,
@@ -153,7 +151,7 @@ pub fn fault(name: &str) -> Option<&'static Fault> {
 }
 
 const fn sync(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> Running<'r>) -> Fault {
-    Fault { name, durability: Durability::Sync, network: false, slow: false, power: false, run }
+    Fault { name, durability: Durability::Sync, network: false, power: false, run }
 }
 
 const fn cut(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> Running<'r>) -> Fault {

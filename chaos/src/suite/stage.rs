@@ -89,7 +89,7 @@ impl Shape {
     pub(super) fn of(options: &Options, fault: &Fault) -> Self {
         Self {
             engine: options.engine,
-            profile: if fault.slow { Profile::Slow } else { options.profile },
+            profile: options.profile,
             durability: fault.durability,
             namespaces: rustix::process::geteuid().is_root(),
             power: fault.power,
