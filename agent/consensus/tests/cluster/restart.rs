@@ -136,7 +136,7 @@ async fn a_dropped_member_lets_go_of_its_directory() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_timings_take_effect_in_a_running_cluster() {
-    let mut cluster = Cluster::electing(3, 3).await;
+    let cluster = Cluster::electing(3, 3).await;
     cluster.create().await;
     for (lease_ms, paused) in [(4500, true), (2400, false)] {
         let timings = Timings::of(&regent_core::Settings::with_lease(lease_ms));
