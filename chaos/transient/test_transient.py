@@ -13,7 +13,7 @@ from workload import Session
 STALLS = """pause:primary:2 pause:all:4 pause:replicas:4 net:primary:2 net:all:4 loss:all:30 disk:primary:4 disk:all:4 disk:all:15
     agent:primary:8 agent:replicas:8 iops:all:30 cpu:primary:20"""
 LONG = """sync-pause:primary:4.8 sync-agent:primary:10 sync-net:all:30 sync-pause:all:28 sync-iops:primary:20
-    strict-pause:replicas:12 async-net:all:12 async-agent:primary:10"""
+    sync-disk:replicas:25 strict-pause:replicas:12 async-net:all:12 async-agent:primary:10"""
 
 
 def load(cluster, primary, kind):

@@ -76,6 +76,11 @@ impl CpuSaturation {
         self.disk_is_slow.store(is_slow, Ordering::Relaxed);
     }
 
+    /// Whether the server is saturated, or its disk is slow or stalled.
+    pub(crate) fn is_server_slow(&self) -> bool {
+        self.is_there.load(Ordering::Relaxed) || self.disk_is_slow.load(Ordering::Relaxed)
+    }
+
     /// For a probe of the server, whose deadline is `usual`.
     pub(crate) fn deadline(&self, usual: Duration) -> Duration {
         if self.is_there.load(Ordering::Relaxed) { usual * LONGER } else { usual }

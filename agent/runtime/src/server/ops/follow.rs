@@ -23,6 +23,8 @@ const REMOVE_OLD: Duration = Duration::from_secs(60);
 const BELIEVE_DIVERGED: Duration = Duration::from_secs(3);
 /// MySQL's `START REPLICA` starts the applier workers one by one, which takes seconds on a busy machine.
 const MYSQL_START_REPLICA: Duration = Duration::from_secs(30);
+/// The same step on any engine, while the server is overloaded or its disk is stalled.
+const SLOW_START_REPLICA: Duration = Duration::from_secs(600);
 
 // === impl Operator ===
 
@@ -87,10 +89,12 @@ impl Operator {
 
     /// After a timeout the agent kills the server, and a restarted server is no faster. A slow one therefore gets time.
     async fn start_replication(&self, upstream: &Upstream) -> Result<(), EngineError> {
-        if self.engine.kind() != EngineKind::Mysql {
-            return self.engine.follow(upstream, SHORT).await;
-        }
-        until_superseded(self.engine.follow(upstream, MYSQL_START_REPLICA), &upstream.superseded, SHORT).await
+        let deadline = match self.engine.kind() {
+            _ if self.shared.crowd.is_server_slow() => SLOW_START_REPLICA,
+            EngineKind::Mysql => MYSQL_START_REPLICA,
+            _ => return self.engine.follow(upstream, SHORT).await,
+        };
+        until_superseded(self.engine.follow(upstream, deadline), &upstream.superseded, SHORT).await
     }
 
     /// The copy follows: what it replaced is of no use any more, and its room is needed.
