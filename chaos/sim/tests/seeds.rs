@@ -2,7 +2,7 @@
 
 use regent_sim::{Coverage, Maintenance, Options, run};
 
-const SEEDS: u64 = 400;
+const SEEDS: u64 = 700;
 /// Other ones in each run of CI.
 const FRESH: u64 = 2000;
 
@@ -31,6 +31,11 @@ fn seeds_that_once_left_a_member_waiting_for_ever_become_whole() {
 #[test]
 fn a_replica_that_a_dead_agent_made_acknowledge_rejoins_the_sync_set() {
     assert_eq!(run(Options::of(1_398_144_988)).violation, None, "regent-sim --seed 1398144988 --trace");
+}
+
+#[test]
+fn a_primary_whose_agent_died_in_a_demotion_does_not_stay_read_only() {
+    assert_eq!(run(Options::of(1_000_631)).violation, None, "regent-sim --seed 1000631 --trace");
 }
 
 /// MariaDB: its agent was dead when the primary was appointed again, and its server went on receiving.

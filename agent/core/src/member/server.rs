@@ -117,6 +117,7 @@ impl Member {
             // Nobody but us may open it: a server that is writable without a lease is fenced at once.
             self.doom("it is writable without a lease");
         }
+        self.finish_interrupted_demotion(now, &facts);
         if facts.diverged && matches!(self.server, Server::Up(What::Following { .. })) && self.reclone.wanted.is_none() {
             self.has_parted(facts.error.clone());
         } else if facts.streams() {

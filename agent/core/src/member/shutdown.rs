@@ -16,6 +16,8 @@ use crate::{Clocks, Epoch, Position, Reason};
 
 /// How long a replica of a stopped cluster waits for a primary that still streams, and a starting server gets to open.
 const STOP_PATIENCE: Duration = Duration::from_secs(360);
+/// How long after an agent's death its demotion can still take effect on the server.
+const DEMOTION_LINGERS: Duration = Duration::from_secs(10);
 const PROPOSE_AGAIN: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
@@ -129,6 +131,15 @@ impl Member {
             Server::Up(What::Promoting(_) | What::Demoting(_)) if waited => self.doom("its agent is shutting down"),
             Server::Up(What::Following { .. } | What::Detached | What::Found | What::Frozen(..)) => self.start_op(now, Op::Stop),
             _ => {}
+        }
+    }
+
+    /// A new agent may adopt a primary that the previous one had begun to demote. It would stay read-only, so its epoch must end.
+    pub(super) fn finish_interrupted_demotion(&mut self, now: Clocks, facts: &ServerFacts) {
+        let Server::Up(What::Serving(epoch)) = self.server else { return };
+        let is_recent = self.status.is_none() || self.serving_since.is_some_and(|at| now.at_least_since(at) < DEMOTION_LINGERS);
+        if !facts.writable && self.appointed_at.is_none() && is_recent && self.op.is_none() {
+            self.end_writes(now, epoch, "its agent restarted and found the server read-only".to_owned());
         }
     }
 
