@@ -1,5 +1,7 @@
 //! Logging to standard error, as text or JSON. The log level can be changed at run time.
 
+mod raft_warnings;
+
 use std::io::{self, IsTerminal, Write};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
@@ -33,7 +35,7 @@ pub fn start(format: LogFormat) -> LogControl {
         LogFormat::Text => lines.with_target(false).with_ansi(colours).boxed(),
         LogFormat::Json => lines.json().boxed(),
     };
-    tracing_subscriber::registry().with(filter).with(lines).init();
+    tracing_subscriber::registry().with(filter).with(lines).with(raft_warnings::RaftWarningLimit::default()).init();
     control
 }
 
