@@ -5,7 +5,6 @@ use regent_core::{EngineKind, Settings};
 use serde_json::{Value, json};
 
 use crate::ActError;
-use crate::act::read;
 
 const TOLERANCE: &str = "stall_tolerance_ms";
 
@@ -30,9 +29,22 @@ pub(crate) fn settings(body: Value, current: &Settings, engine: EngineKind, merg
         }
         whole[TOLERANCE] = tolerance;
     }
-    let settings = read::<FirstSettings>(whole)?.of(engine);
+    let settings = parse(&whole)?.of(engine);
     settings.check().map_err(|unsafe_settings| ActError::Invalid(unsafe_settings.to_string()))?;
     Ok(settings)
+}
+
+/// Serde does not say which field has the wrong type. It is the one that fails in the same way on its own.
+fn parse(whole: &Value) -> Result<FirstSettings, ActError> {
+    let parse = |value: Value| serde_json::from_value::<FirstSettings>(value).map_err(|error| error.to_string());
+    parse(whole.clone()).map_err(|error| {
+        let mut fields = whole.as_object().into_iter().flatten();
+        let culprit = fields.find(|(name, value)| parse(json!({ *name: value })).is_err_and(|own| own == error));
+        ActError::Invalid(match culprit {
+            Some((name, _)) if !error.contains(name.as_str()) => format!("{name}: {error}"),
+            _ => error,
+        })
+    })
 }
 
 /// The stall tolerance after the change. A client that sets another lease without regard to the tolerance turns it off.
@@ -139,6 +151,14 @@ mod tests {
         let memory = Settings { acknowledge: Acknowledge::Memory, ..disk };
         assert_eq!(acknowledge(json!({ "acknowledge": "disk" }), &memory, EngineKind::Mariadb, true), "disk");
         assert_eq!(acknowledge(json!({}), &memory, EngineKind::Mariadb, false), "memory");
+    }
+
+    #[test]
+    fn a_value_of_the_wrong_type_is_reported_with_its_key() {
+        for key in [TOLERANCE, "required_acks", "durability"] {
+            let error = settings(json!({ key: "5s" }), &tolerant(5000), EngineKind::Mysql, true).expect_err("a wrong type");
+            assert!(error.to_string().starts_with(key), "{error}");
+        }
     }
 
     #[test]
