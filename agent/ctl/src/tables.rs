@@ -102,7 +102,10 @@ pub(crate) fn history(view: &ClusterView) -> String {
 
 /// `fence 12.5 ms, promote 21 ms`.
 pub(crate) fn phases(entry: &HistoryEntry) -> String {
-    let known = PHASES.iter().filter_map(|phase| Some(format!("{phase} {}", milliseconds(*entry.phases_ms.get(*phase)?))));
+    // After `regentctl stop` nothing was detected. The first phase is the time that the cluster was stopped.
+    let label = |phase: &'static str| if phase == "detect" && entry.is_planned_start() { "stopped" } else { phase };
+    let known =
+        PHASES.iter().filter_map(|phase| Some(format!("{} {}", label(phase), milliseconds(*entry.phases_ms.get(*phase)?))));
     known.collect::<Vec<_>>().join(", ")
 }
 
@@ -213,7 +216,8 @@ fn row(member: &MemberView, view: &ClusterView) -> Vec<Cell> {
         (None, Some(ms)) => milliseconds(ms as f64),
         (None, None) => String::new(),
     };
-    let words = [member.standing.as_str(), member.why_not.as_str()];
+    let is_unheard = view.leader.is_none() && member.server == ServerStatus::Unknown && member.why_not.is_empty();
+    let words = [member.standing.as_str(), if is_unheard { "no status without a Raft leader" } else { &member.why_not }];
     let mut why = words.into_iter().filter(|word| !word.is_empty()).collect::<Vec<_>>().join(": ");
     if let Some(progress) = member.reclone_progress {
         why = format!("copying, {:.0} %  {why}", progress * 100.0).trim_end().to_owned();

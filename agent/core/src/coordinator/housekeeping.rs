@@ -42,7 +42,9 @@ impl Coordinator {
                 }
             }
             Phase::Serving if !self.state.paused => {
+                let is_silent = self.seen.get(&primary.member).is_some_and(|seen| !self.is_fresh(now, seen));
                 self.status = match self.state.sync.mode {
+                    _ if is_silent => format!("{} is primary, but its agent does not report", primary.member),
                     SyncMode::Degraded => format!(
                         "{} serves without a synchronous replica: acknowledged writes have no second copy",
                         primary.member

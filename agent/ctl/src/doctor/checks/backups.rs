@@ -16,6 +16,8 @@ const START: &str =
     "Give every database member the same `backup` section, and start `regent-archive`: see docs/backup/backups.md.";
 const READ_LOG: &str = "Check `backup.store` and its credentials, and read the archiver's log (`journalctl -u regent-archive`, \
                         or `kubectl logs -c regent-archive`).";
+const AFTER_GAP: &str =
+    "No restore crosses a gap. Run `regentctl backup now` unless `regentctl backup list` shows a base backup after it.";
 const BACK_UP: &str = "Run `regentctl backup now`, and read the archiver's log for the cause.";
 
 pub(super) fn repository(facts: &Facts, view: &ClusterView) -> Verdicts {
@@ -73,7 +75,7 @@ fn recovery_window(status: &BackupStatus, now_ms: u64) -> Verdict {
     if behind_ms > BEHIND_MAX_MS {
         warning(message, "Lower `backup.interval_s`, or read the archiver's log if uploads are slow.")
     } else if status.gaps > 0 {
-        warning(format!("gaps in the recovery window: {}", status.gaps), "See `regentctl backup list` and the archiver's log.")
+        warning(format!("gaps in the recovery window: {}", status.gaps), AFTER_GAP)
     } else if status.made < status.planned {
         warning(format!("only {} of {} scheduled base backups were taken", status.made, status.planned), BACK_UP)
     } else if !status.bases.iter().any(|base| base.verified && base.founding.is_empty()) {
