@@ -137,7 +137,7 @@ sessions: build ## measure agent memory on ENGINE with many sessions, members an
 	@target/release/regent-bench sessions --engine $(ENGINE) --profile $(PROFILE) $(if $(REPORT),--report $(REPORT)) $(ARGS)
 
 upgrade: build ## run a rolling upgrade of ENGINE under load, from the commit FROM or the server version SERVERS
-	@$(CHAOS) upgrade $(if $(SERVERS),--from-server $(SERVERS),--from $(FROM)) --engine $(ENGINE) --profile slow $(ARGS)
+	@$(CHAOS) upgrade $(if $(SERVERS),--from-server $(SERVERS),--from $(FROM)) --engine $(ENGINE) --profile classic $(ARGS)
 
 units: build ## test agent/systemd on three systemd hosts, installed as in docs/start/linux.md (root)
 	@chaos/manual/run.sh --programs target/release test_units.py $(ARGS)

@@ -185,10 +185,10 @@ rows:
   # Upgrades. The cost of upgrade/agents includes building the oldest supported release.
   - name: upgrade/agents
     seconds: 360
-    run: regent-chaos upgrade --engine $ENGINE --profile slow --from dd0d4de
+    run: regent-chaos upgrade --engine $ENGINE --profile classic --from dd0d4de
   - name: upgrade/previous
     seconds: 420
-    run: regent-chaos upgrade --engine $ENGINE --profile slow --from 0207943d
+    run: regent-chaos upgrade --engine $ENGINE --profile classic --from 0207943d
   - name: upgrade/builds
     needs: [root, micromamba]
     seconds: 360
