@@ -37,6 +37,7 @@ mod restoring;
 mod server;
 mod serving;
 mod shutdown;
+mod silent_primary;
 mod starting;
 mod sync;
 
@@ -51,6 +52,7 @@ pub use health::{Health, ProbeKind};
 pub use operation::{Aid, Op, OpOutcome, ServerFacts};
 pub use record::{Exchange, Record};
 pub use server::{HeldFacts, Server, What};
+pub use silent_primary::Responder;
 pub use sync::{AttachedReplica, SyncOp};
 
 use backoff::StartLimiter;
@@ -116,6 +118,7 @@ pub struct Member {
     stalls: health_policy::Stalls,
     /// See [`crate::message::Report::stream_closed`].
     stream_closed: bool,
+    silent_primary: silent_primary::SilentPrimary,
     outage: outage::OutageClock,
     pub(crate) status: Option<(Clocks, ServerFacts)>,
     /// The server's version, as it said last.
@@ -235,6 +238,7 @@ impl Member {
             health: Health::default(),
             stalls: health_policy::Stalls::default(),
             stream_closed: false,
+            silent_primary: silent_primary::SilentPrimary::default(),
             outage: outage::OutageClock::default(),
             status: None,
             version: String::new(),

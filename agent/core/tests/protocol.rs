@@ -54,6 +54,8 @@ mod serving_verdict;
 mod shutdown;
 #[path = "protocol/silence.rs"]
 mod silence;
+#[path = "protocol/silent_primary.rs"]
+mod silent_primary;
 #[path = "protocol/stalls.rs"]
 mod stalls;
 #[path = "protocol/support.rs"]

@@ -309,6 +309,11 @@ impl Replication for Mysql {
         self.receive_from(upstream, &Call::new("follow", deadline)).await
     }
 
+    async fn pause_receiver(&self, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("pause the receiver", deadline);
+        Ok(self.control(&call).await?.run(&call, "STOP REPLICA IO_THREAD").await?)
+    }
+
     async fn promote(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
         self.become_writable(rule, &Call::new("promote", deadline)).await?;
         self.events.resume_later();

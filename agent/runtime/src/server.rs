@@ -11,6 +11,7 @@ pub(crate) mod inspector;
 pub(crate) mod mount_guard;
 pub(crate) mod ops;
 pub(crate) mod preflight;
+pub(crate) mod primary_probe;
 pub(crate) mod probes;
 pub(crate) mod reachability;
 pub(crate) mod scheduled_events;

@@ -10,7 +10,7 @@ pub struct Coverage {
 }
 
 /// What must have happened at least once in a set of runs.
-pub const WANTED: [&str; 24] = [
+pub const WANTED: [&str; 25] = [
     "failovers",
     "failovers by quorum fence",
     "failovers after the lease",
@@ -21,6 +21,7 @@ pub const WANTED: [&str; 24] = [
     "synchronous again",
     "evictions",
     "reclones",
+    "paused receivers",
     "replacements called off",
     "undecided appointments that survived",
     "undecided appointments that died",

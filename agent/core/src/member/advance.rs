@@ -16,6 +16,7 @@ impl Member {
             self.note_version();
             self.watch_start(now);
             self.watch_drain(now);
+            self.watch_silent_primary(now);
             self.note_receiver();
             self.note_life();
             self.heed_difference();
@@ -50,7 +51,11 @@ impl Member {
                 self.announce(epoch, false);
             }
             (Op::Start, _) => self.start_ended = None,
-            (Op::Follow { .. }, _) => self.unheard_since = None,
+            (Op::Follow { .. }, _) => {
+                self.unheard_since = None;
+                self.silent_primary.reset();
+            }
+            (Op::PauseReceiver, _) => self.silent_primary.pause(),
             (Op::Reclone { .. }, Goal::Follow { epoch, .. }) => {
                 (self.reclone.epoch, self.reclone.life) = (*epoch, self.state.life)
             }

@@ -41,7 +41,10 @@ impl Member {
             Input::Crowded => self.health.crowded(now, self.health_budget()),
             Input::Stalled => self.health.stalled(now),
             Input::DiskProbed { stalled } => self.disk_probed(stalled),
-            Input::AgentResumed => self.restart_timers(now),
+            Input::AgentResumed => {
+                self.restart_timers(now);
+                self.silent_primary.woke(now);
+            }
             Input::Attached(replicas) => self.sync.attached(now, replicas),
             Input::Persisted { seq } => {
                 self.persisted = self.persisted.max(seq);
@@ -49,6 +52,7 @@ impl Member {
                     self.vacated_durable = self.record.vacated;
                 }
             }
+            Input::PrimaryProbed { primary, responder } => self.primary_probed(now, primary, responder),
             Input::FollowAnew => self.follow_anew = true,
             Input::Renewed(reply) => self.renewed(now, reply),
             Input::Leader => self.last_renew = None,

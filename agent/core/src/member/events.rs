@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{AttachedReplica, Op, OpOutcome, ProbeKind, Record, ServerFacts, SyncOp};
+use super::{AttachedReplica, Op, OpOutcome, ProbeKind, Record, Responder, ServerFacts, SyncOp};
 use crate::ids::{Epoch, MemberId, Nonce};
 use crate::message::{Announce, Answer, Notice, Order, Renew, RenewReply};
 use crate::position::Position;
@@ -106,6 +106,13 @@ pub enum Input {
     },
     /// The agent itself did not run for a while, so its timers say nothing about the server or the replicas.
     AgentResumed,
+    /// The result of [`Output::ProbePrimary`].
+    PrimaryProbed {
+        /// Whose host was probed.
+        primary: MemberId,
+        /// Who answered.
+        responder: Responder,
+    },
     /// The receiver is to be set up anew, for its password has changed.
     FollowAnew,
     /// The replicas that are attached to the serving server.
@@ -196,6 +203,8 @@ pub enum Output {
         /// Why, for people.
         reason: String,
     },
+    /// Probe the server and the agent of this primary, whose replication stream is silent.
+    ProbePrimary(MemberId),
     /// Send a renewal to the leader.
     Renew(Box<Renew>),
     /// Tell the leader.

@@ -1,6 +1,7 @@
 //! Drives a replica's receiver, and tracks the sync set under which it acknowledges.
 
 use super::backoff::BACK_OFF_MAX;
+use super::silent_primary::ReceiverStep;
 use super::{Goal, Member, Op, RunningOp, Server, What};
 use crate::ids::{EngineKind, Epoch, MemberId};
 use crate::time::Clocks;
@@ -41,6 +42,12 @@ impl Member {
             return (!waits).then_some(Op::Follow { primary, acknowledges, unsynced, primary_holds, mine });
         }
         let again = Op::Follow { primary, acknowledges, unsynced, primary_holds: None, mine: None };
+        match self.receiver_step(now) {
+            Some(ReceiverStep::Pause) => return Some(Op::PauseReceiver),
+            Some(ReceiverStep::StayPaused) => return None,
+            Some(ReceiverStep::Resume) => return Some(again),
+            None => {}
+        }
         // Before its receiver is set up anew, all that came is applied: one that lags would receive nothing meanwhile.
         let may_pause = self.status.as_ref().is_none_or(|(_, facts)| !facts.streams() || facts.lag_ms < PAUSE_MAX_MS);
         // A stopped applier never catches up.

@@ -32,6 +32,8 @@ pub enum Op {
         /// What this server holds, where a freeze has told it exactly.
         mine: Option<Position>,
     },
+    /// Stop the receiver until the next [`Op::Follow`], because its connection is silent.
+    PauseReceiver,
     /// Become writable.
     Promote {
         /// How many acknowledgements commits wait for.
@@ -177,12 +179,13 @@ impl ServerFacts {
 
 impl Op {
     /// All names, for metrics.
-    pub const NAMES: [&'static str; 13] = [
+    pub const NAMES: [&'static str; 14] = [
         "initialise",
         "start",
         "end_recovery",
         "freeze",
         "follow",
+        "pause_receiver",
         "promote",
         "prepare_stop",
         "demote",
@@ -202,6 +205,7 @@ impl Op {
             Self::EndRecovery => "end_recovery",
             Self::Freeze { .. } => "freeze",
             Self::Follow { .. } => "follow",
+            Self::PauseReceiver => "pause_receiver",
             Self::Promote { .. } => "promote",
             Self::PrepareStop => "prepare_stop",
             Self::Demote => "demote",

@@ -91,7 +91,7 @@ impl Member {
             }
             (Op::Admit, _) => self.admit_not_before = Some(now.plus(FOLLOW_RETRY)),
             (Op::Stop, OpOutcome::Held { unfit: None, .. }) => self.is_synced(),
-            (Op::Stop, _) => {}
+            (Op::Stop | Op::PauseReceiver, _) => {}
             (Op::Reclone { rewind, .. }, outcome) => self.recloned(now, running.since, rewind, outcome),
         }
     }

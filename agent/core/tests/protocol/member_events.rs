@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use regent_core::member::{Input, Op, OpOutcome, Output, ProbeKind, Record, ServerFacts, SyncOp};
+use regent_core::member::{Input, Op, OpOutcome, Output, ProbeKind, Record, Responder, ServerFacts, SyncOp};
 use regent_core::message::{Answer, NoticeKind, Order, Receiver};
 use regent_core::state::{Applied, Appointment, Command, SyncMode};
-use regent_core::{ClusterState, Deadline, Epoch, Nonce};
+use regent_core::{ClusterState, Deadline, EngineKind, Epoch, Nonce};
 
+use super::silent_primary::{probed, replica, silence};
 use super::support::{
     A, B, C, Machine, NONCE, all_seen, appointment, armed, ballot, created, facts, follow, granted, op, position, promote,
     promoted, serving, set_members, variants,
@@ -16,8 +17,9 @@ use super::support::{
 
 variants!(INPUTS, input_name, Input: Tick State SupervisorUp SupervisorDown Dying Exited NotRunning Order OpDone Serves SyncOpDone Armed
     Status Probed Attached Persisted Renewed Leader Proposed Leave Reinit Unusable Differs
-    FollowAnew Crowded Stalled Switch DiskProbed AgentResumed);
-variants!(OUTPUTS, output_name, Output: Persist Op Supersede SyncOp Arm Suspend Disarm Kill Renew Notice Answer Propose Announce Done);
+    FollowAnew Crowded Stalled Switch DiskProbed AgentResumed PrimaryProbed);
+variants!(OUTPUTS, output_name, Output: Persist Op Supersede SyncOp Arm Suspend Disarm Kill Renew Notice Answer Propose Announce Done
+    ProbePrimary);
 variants!(ORDERS, order_name, Order: Freeze Follow Promote Initialise Demote);
 
 /// What happened before, and the event; then what must be among the outputs.
@@ -211,6 +213,20 @@ const ROWS: &[Row] = &[
         what: "a receiver whose password has changed is set up anew",
         given: || (following(&serving()), Input::FollowAnew),
         then: |output| matches!(output, Output::Op { op: Op::Follow { primary: A, primary_holds: None, .. }, .. }),
+    },
+    Row {
+        what: "a silent primary is probed",
+        given: || (replica(EngineKind::Mysql, 5000), silence()),
+        then: |output| matches!(output, Output::ProbePrimary(A)),
+    },
+    Row {
+        what: "the receiver is paused if nobody answers",
+        given: || {
+            let mut b = replica(EngineKind::Mysql, 5000);
+            b.step(silence());
+            (b, probed(Responder::Nobody))
+        },
+        then: |output| matches!(output, Output::Op { op: Op::PauseReceiver, .. }),
     },
     Row {
         what: "an order to follow is answered",

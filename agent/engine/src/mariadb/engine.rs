@@ -183,6 +183,11 @@ impl Replication for Mariadb {
         receive::follow(&mut sql, &call, &self.config, upstream).await
     }
 
+    async fn pause_receiver(&self, deadline: Duration) -> Result<(), EngineError> {
+        let call = Call::new("pause the receiver", deadline);
+        Ok(self.control(&call).await?.run(&call, "STOP SLAVE IO_THREAD").await?)
+    }
+
     async fn promote(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
         self.become_writable(rule, deadline).await
     }

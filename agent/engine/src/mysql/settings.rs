@@ -216,9 +216,8 @@ fn owned(config: &Config) -> Vec<String> {
         // Whoever passes over errors parts from the primary without a word.
         "replica-exec-mode=STRICT",
         "replica-skip-errors=OFF",
-        // Longer than a lease: STOP REPLICA does not interrupt a receiver that has noticed a hung primary and is connecting
-        // again (2 s and more, measured), so a freeze should find it connected still.
-        // After a network stall, reconnecting is quicker than waiting for the next TCP retransmission.
+        // After a network stall, reconnecting is quicker than waiting for the next TCP retransmission. STOP REPLICA does not
+        // interrupt a reconnect, so the agent pauses the receiver earlier if the primary's host is silent.
         "replica-net-timeout=4",
         "rpl-stop-replica-timeout=10",
         "performance-schema=ON",

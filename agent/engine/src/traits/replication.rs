@@ -28,6 +28,15 @@ pub trait Replication: Send + Sync {
     /// [`crate::Fault::Diverged`]: the histories have diverged, or the source no longer has the missing transactions. Reclone.
     async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError>;
 
+    /// Stops the receiver until the next [`Replication::follow`]. The applier keeps running. PostgreSQL does nothing, because a
+    /// freeze can always interrupt its receiver.
+    ///
+    /// # Errors
+    /// The receiver may still run, or may stop later.
+    async fn pause_receiver(&self, _deadline: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     /// Promotes the server to primary.
     ///
     /// It applies everything received, stops replicating, and enforces `rule` *before* enabling writes. It then admits clients,

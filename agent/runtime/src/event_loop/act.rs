@@ -18,8 +18,8 @@ use tokio::time::sleep;
 use tracing::Instrument;
 
 use super::{AnswerTo, Event, Runtime};
-use crate::server::ops;
 use crate::server::ops::Operator;
+use crate::server::{ops, primary_probe};
 
 /// A proposal waits this long for its outcome.
 const PROPOSE: Duration = Duration::from_secs(2);
@@ -45,6 +45,7 @@ impl Runtime {
             member::Output::Suspend { epoch } => self.switch(SwitchRequest::Suspend(epoch)),
             member::Output::Disarm { epoch } => self.switch(SwitchRequest::Disarm(epoch)),
             member::Output::Kill { reason } => self.kill(reason),
+            member::Output::ProbePrimary(primary) => self.probe_primary(primary),
             member::Output::Renew(renew) => self.renew(renew),
             member::Output::Notice(notice) => self.tell(notice),
             member::Output::Answer { token, answer } => self.answer(token, answer),
@@ -133,6 +134,15 @@ impl Runtime {
                 let reason = format!("had already stopped before the kill: {reason}");
                 shared.send(Event::Member(Box::new(member::Input::NotRunning { reason }))).await;
             }
+        });
+    }
+
+    fn probe_primary(&self, primary: MemberId) {
+        let shared = Arc::clone(&self.shared);
+        let address = self.member.state().members.get(&primary).map(|info| info.database_address.clone()).unwrap_or_default();
+        spawn(async move {
+            let responder = primary_probe::probe(&shared, primary, &address).await;
+            shared.send(Event::Member(Box::new(member::Input::PrimaryProbed { primary, responder }))).await;
         });
     }
 

@@ -32,7 +32,7 @@ use crate::shared::Shared;
 const DENIED_AGAIN: Duration = Duration::from_secs(1);
 /// How often it is tried to mark the data directory.
 const CLAIM_ATTEMPTS: u32 = 5;
-/// Freeze, follow, admit.
+/// Freeze, follow, pause, admit.
 const SHORT: Duration = Duration::from_secs(3);
 /// A primary tells what it does within this.
 const ASK_PRIMARY: Duration = Duration::from_millis(500);
@@ -91,6 +91,7 @@ impl Operator {
                 let followed = self.follow(primary, (acknowledges, unsynced), primary_holds, mine, superseded).await;
                 followed.map_err(|error| self.or_kept(primary, error))
             }
+            Op::PauseReceiver => self.engine.pause_receiver(SHORT).await.map(|()| OpOutcome::Done),
             Op::Promote { required_acks, timeline } => self.promote(required_acks, timeline).await,
             Op::PrepareStop => self.prepare_stop().await,
             Op::Demote if let Some(epoch) = self.ends => self.end_writes(epoch).await,

@@ -3,18 +3,20 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use regent_core::member::{Input, Output, Record};
+use regent_core::member::{Input, Output, Record, Responder};
 use regent_core::message::{Answer, Notice, NoticeKind, Order, Renew, RenewReply};
 use regent_core::state::{Applied, Command, SyncMode};
-use regent_core::{coordinator, member};
+use regent_core::{MemberId, coordinator, member};
 
-use super::{World, id_of};
+use super::{World, id_of, node_of};
 use crate::clock::MS;
 use crate::control::Control;
 use crate::node::AnswerTo;
 
 /// A proposal waits this long for its outcome.
 const PROPOSE: u64 = 2000 * MS;
+/// The deadline of a probe of a silent primary.
+const PROBE_PRIMARY: u64 = 800 * MS;
 /// Attempts to tell the leader of the end of a server.
 const NOTICE_ATTEMPTS: u32 = 10;
 
@@ -42,6 +44,7 @@ impl World {
                 let delay = self.random.within(300, 3000);
                 self.after(delay, move |world| world.kill_asked(node, incarnation));
             }
+            Output::ProbePrimary(primary) => self.probe_primary(node, incarnation, primary),
             Output::Renew(renew) => self.renew(node, incarnation, *renew),
             Output::Notice(notice) => {
                 if let NoticeKind::Vacated { .. } = &notice.what {
@@ -55,6 +58,16 @@ impl World {
             Output::Announce(_) | Output::Supersede => {}
             Output::Done => self.agent_done(node),
         }
+    }
+
+    fn probe_primary(&mut self, node: usize, incarnation: u64, primary: MemberId) {
+        let host = &self.nodes[node_of(primary)];
+        let (responder, took) = match self.network.connects(node, node_of(primary)) {
+            true if host.server.answers(self.now) => (Responder::Server, MS),
+            true if host.is_awake(self.now) => (Responder::Agent, PROBE_PRIMARY),
+            _ => (Responder::Nobody, PROBE_PRIMARY),
+        };
+        self.after(took, move |world| world.member_in(node, incarnation, Input::PrimaryProbed { primary, responder }));
     }
 
     fn persist(&mut self, node: usize, incarnation: u64, seq: u64, record: Record) {

@@ -117,6 +117,11 @@ impl World {
             Op::Follow { primary, acknowledges, unsynced, primary_holds, .. } => {
                 self.follow(running, primary, (acknowledges, unsynced), primary_holds);
             }
+            Op::PauseReceiver => {
+                self.coverage.note("paused receivers");
+                self.stop_receiving(node);
+                self.done(&running, OpOutcome::Done);
+            }
             Op::Promote { required_acks, .. } => self.promote(&running, required_acks),
             Op::Demote => self.demote(running),
             Op::SoftFence => {

@@ -1,0 +1,116 @@
+//! Pauses a MySQL or MariaDB receiver while its primary's host does not answer.
+//!
+//! After 4 s of silence the server reconnects by itself, and nothing interrupts that attempt. A freeze would wait up to 4 s for it.
+//! So the agent stops the receiver while it is still connected, and starts it as soon as the primary's server answers a probe.
+//!
+//! The agent also restarts a silent receiver after its own host was paused. The server's timeout did not run meanwhile, and the
+//! primary's next TCP retransmission can be many seconds away.
+
+use std::time::Duration;
+
+use super::{Member, Output, Server, What};
+use crate::ids::{EngineKind, MemberId};
+use crate::time::Clocks;
+
+/// One heartbeat is overdue. There is still time for a probe before the server's own timeout.
+const SILENT_MS: u64 = 1400;
+/// The server's own timeout, which ends a silent connection in any case.
+const NET_TIMEOUT: Duration = Duration::from_secs(4);
+/// The pause after a probe that was answered.
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
+
+/// Who answered a probe of the primary's host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Responder {
+    /// Neither the server nor the agent.
+    Nobody,
+    /// Only the agent. It handles its own server, so no failover for silence follows.
+    Agent,
+    /// The server, or the kernel with a refusal. A connection attempt does not hang.
+    Server,
+}
+
+/// What a silent primary means for the receiver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReceiverStep {
+    Pause,
+    StayPaused,
+    Resume,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SilentPrimary {
+    is_probing: bool,
+    probe_not_before: Option<Clocks>,
+    responder: Option<Responder>,
+    is_paused: bool,
+    /// When this host ran again after a pause.
+    woke_at: Option<Clocks>,
+}
+
+// === impl SilentPrimary ===
+
+impl SilentPrimary {
+    pub(super) fn pause(&mut self) {
+        (self.is_paused, self.woke_at) = (true, None);
+    }
+
+    pub(super) fn woke(&mut self, now: Clocks) {
+        self.woke_at = Some(now);
+    }
+
+    pub(super) fn reset(&mut self) {
+        (self.responder, self.is_paused) = (None, false);
+    }
+}
+
+// === impl Member ===
+
+impl Member {
+    pub(super) fn watch_silent_primary(&mut self, now: Clocks) {
+        let Some(primary) = self.followed_member().filter(|_| self.silent_primary.is_paused || self.is_stream_silent()) else {
+            return self.silent_primary.reset();
+        };
+        let watch = &mut self.silent_primary;
+        if !watch.is_probing && watch.probe_not_before.is_none_or(|at| now.raw >= at.raw) {
+            watch.is_probing = true;
+            self.out.push_back(Output::ProbePrimary(primary));
+        }
+    }
+
+    pub(super) fn primary_probed(&mut self, now: Clocks, primary: MemberId, responder: Responder) {
+        let is_current = self.followed_member() == Some(primary);
+        let watch = &mut self.silent_primary;
+        watch.is_probing = false;
+        watch.probe_not_before = (responder == Responder::Server).then(|| now.plus(PROBE_PAUSE));
+        watch.responder = is_current.then_some(responder);
+    }
+
+    pub(super) fn receiver_step(&self, now: Clocks) -> Option<ReceiverStep> {
+        let has_just_woken = self.silent_primary.woke_at.is_some_and(|at| now.at_least_since(at) < NET_TIMEOUT);
+        match (self.silent_primary.is_paused, self.silent_primary.responder?) {
+            (false, Responder::Nobody) => Some(ReceiverStep::Pause),
+            (false, Responder::Server) if has_just_woken => Some(ReceiverStep::Pause),
+            (true, Responder::Nobody) => Some(ReceiverStep::StayPaused),
+            (true, Responder::Server) => Some(ReceiverStep::Resume),
+            _ => None,
+        }
+    }
+
+    fn followed_member(&self) -> Option<MemberId> {
+        match self.server {
+            Server::Up(What::Following { primary, .. }) if !primary.is_outside() => Some(primary),
+            _ => None,
+        }
+    }
+
+    /// A large transaction is not silence, and would be sent again from its start. A slow replica may only fail to read.
+    fn is_stream_silent(&self) -> bool {
+        let receiver = self.facts().and_then(|facts| facts.receiver);
+        self.config.engine != EngineKind::Postgres
+            && self.state.settings.tolerates_stalls()
+            && !self.health.is_failing()
+            && receiver.is_some_and(|receiver| receiver.connected && !receiver.receives && receiver.silent_ms >= SILENT_MS)
+    }
+}

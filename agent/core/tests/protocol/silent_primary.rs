@@ -1,0 +1,97 @@
+//! A MySQL or MariaDB receiver is paused while its primary's host is silent, so that a freeze does not wait for a reconnect.
+
+use regent_core::member::{Input, Op, OpOutcome, Output, Record, Responder, ServerFacts};
+use regent_core::message::Receiver;
+use regent_core::{ClusterState, EngineKind, Epoch, Settings};
+
+use super::support::{A, Machine, ballot, facts, follow, op, serving};
+
+const SILENT: Receiver = Receiver { connected: true, silent_ms: 1500, receives: false };
+
+pub(crate) fn replica(engine: EngineKind, tolerance_ms: u64) -> Machine {
+    let state = ClusterState { settings: Settings::default().with_stall_tolerance(tolerance_ms), ..serving() };
+    let mut b = Machine::of(engine, Record::default(), &state);
+    b.step(status(None));
+    let (id, _) = op(&b.order(follow(ballot(2, 2), Epoch(1), A))).expect("it follows");
+    b.step(Input::OpDone { id, outcome: OpOutcome::Done });
+    b
+}
+
+fn status(receiver: Option<Receiver>) -> Input {
+    Input::Status(Box::new(ServerFacts { writable: false, receiver, ..facts(0) }))
+}
+
+pub(crate) fn silence() -> Input {
+    status(Some(SILENT))
+}
+
+pub(crate) fn probed(responder: Responder) -> Input {
+    Input::PrimaryProbed { primary: A, responder }
+}
+
+fn probes(outputs: &[Output]) -> bool {
+    outputs.iter().any(|output| matches!(output, Output::ProbePrimary(A)))
+}
+
+fn paused() -> Machine {
+    let mut b = replica(EngineKind::Mysql, 5000);
+    b.step(silence());
+    let (id, pause) = op(&b.step(probed(Responder::Nobody))).expect("it pauses");
+    assert_eq!(pause, Op::PauseReceiver);
+    b.step(Input::OpDone { id, outcome: OpOutcome::Done });
+    b.step(status(None));
+    b
+}
+
+#[test]
+fn the_receiver_stays_paused_until_the_primarys_server_answers() {
+    let mut b = paused();
+    b.now += 60_000;
+    let outputs = b.step(probed(Responder::Nobody));
+    assert!(probes(&outputs) && op(&outputs).is_none());
+    assert!(matches!(op(&b.step(probed(Responder::Server))), Some((_, Op::Follow { primary: A, .. }))));
+}
+
+#[test]
+fn a_late_answer_does_not_restart_a_frozen_receiver() {
+    let mut b = paused();
+    b.freeze(ballot(3, 1), Epoch(1), 0).expect("an answer");
+    let outputs = b.step(probed(Responder::Server));
+    assert!(!probes(&outputs) && op(&outputs).is_none());
+}
+
+#[test]
+fn a_primary_that_answers_or_streams_again_keeps_its_receiver() {
+    for responder in [Responder::Agent, Responder::Server] {
+        let mut b = replica(EngineKind::Mysql, 5000);
+        b.step(silence());
+        assert_eq!(op(&b.step(probed(responder))), None);
+    }
+    let mut b = replica(EngineKind::Mysql, 5000);
+    b.step(silence());
+    b.step(status(Some(Receiver { silent_ms: 0, ..SILENT })));
+    assert_eq!(op(&b.step(probed(Responder::Nobody))), None);
+}
+
+#[test]
+fn a_silent_receiver_is_restarted_once_after_its_own_host_was_paused() {
+    let mut b = replica(EngineKind::Mysql, 5000);
+    b.step(Input::AgentResumed);
+    b.step(silence());
+    let (id, pause) = op(&b.step(probed(Responder::Server))).expect("it pauses");
+    let (id, resume) = op(&b.step(Input::OpDone { id, outcome: OpOutcome::Done })).expect("it resumes");
+    assert_eq!([pause.name(), resume.name()], ["pause_receiver", "follow"]);
+    b.step(Input::OpDone { id, outcome: OpOutcome::Done });
+    b.step(silence());
+    assert_eq!(op(&b.step(probed(Responder::Server))), None);
+}
+
+#[test]
+fn only_an_idle_silent_connection_of_a_tolerant_cluster_is_probed() {
+    let is_probed = |engine, tolerance_ms, receiver| probes(&replica(engine, tolerance_ms).step(status(Some(receiver))));
+    assert!(is_probed(EngineKind::Mariadb, 5000, SILENT));
+    assert!(!is_probed(EngineKind::Postgres, 5000, SILENT));
+    assert!(!is_probed(EngineKind::Mysql, 0, SILENT));
+    assert!(!is_probed(EngineKind::Mysql, 5000, Receiver { receives: true, ..SILENT }));
+    assert!(!is_probed(EngineKind::Mysql, 5000, Receiver { connected: false, ..SILENT }));
+}
