@@ -29,6 +29,7 @@ mod relay;
 mod replaced;
 mod review;
 mod role;
+mod stale_connection;
 mod state;
 mod sync;
 mod temporary;

@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 use super::accounts::receiver_account;
 use super::launch::{ALONE, PARALLEL};
-use super::relay;
 use super::state::{Channel, Snapshot, numbers, reached};
 use super::write::end_clients;
+use super::{relay, stale_connection};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{APPLY, Call, Session, literal, seconds};
@@ -165,7 +165,7 @@ pub(super) async fn follow(sql: &mut Session, call: &Call, config: &Config, upst
              names it";
         return Err(call.error(Fault::Refused, why));
     }
-    let upstream = &tls::near(config, EngineKind::Mariadb, upstream, call)?;
+    let (primary, upstream) = (upstream, &tls::near(config, EngineKind::Mariadb, upstream, call)?);
     let now = Snapshot::read(sql, call).await?;
     if !now.read_only {
         return Err(call.error(Fault::Refused, "the server is writable: fence it first"));
@@ -187,6 +187,9 @@ pub(super) async fn follow(sql: &mut Session, call: &Call, config: &Config, upst
         }
         if channel.applier && channel.user == receiver_account(config.member, upstream.acknowledges) {
             tracing::debug!(upstream = %upstream.member, "keeping the channel and restarting only its receiver");
+            if channel.receiver_stopped() && upstream.acknowledges {
+                stale_connection::end(config, primary, call).await;
+            }
             return restart_receiver(sql, call, upstream).await;
         }
     }
