@@ -65,6 +65,8 @@ def test_replication_continues_under_writes(shop, no_reclone):
     for number in range(5):
         maintain(*replicas(shop))
         shop.db.sql(f"CREATE TABLE u{number} (id int PRIMARY KEY); {INSERT * 20}")
+        # A statement that MariaDB logs in the middle of a replicated DDL needs a reclone, as the manual says.
+        wait_equal(shop)
 
 
 @pytest.mark.parametrize("target", [0, 1], ids=["to it", "to the other"])
