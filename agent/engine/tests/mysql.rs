@@ -134,8 +134,8 @@ async fn a_hung_primary_delays_no_freeze() {
     let begun = Instant::now();
     cluster.freeze(2, None).await;
     println!("freeze while connected {soon:.1?}; noticed after {noticed:.1?}; freeze while connecting {:.1?}", begun.elapsed());
-    // The server does not interrupt a thread that is connecting. The agent needs this long to pause the receiver first.
-    assert!(noticed > 3 * SECOND, "{noticed:?}");
+    // The server does not interrupt a thread that is connecting. A failover after the default stall tolerance comes first.
+    assert!(noticed > 5 * SECOND, "{noticed:?}");
     cluster.members[0].host.go_on();
 }
 

@@ -8,7 +8,7 @@ use crate::message::{ServerStatus, Unfit};
 use crate::position::Position;
 use crate::time::Clocks;
 
-/// A replica drops a connection that was silent for four heartbeats of 1 s. One that ends much sooner was closed by its peer.
+/// A replica drops a connection that was silent for at least four heartbeats of 1 s. One that ends much sooner was closed by its peer.
 const BEFORE_ANY_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// The server process and what was done to it.

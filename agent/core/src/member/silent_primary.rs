@@ -1,10 +1,10 @@
 //! Pauses a MySQL or MariaDB receiver while its primary's host does not answer.
 //!
-//! After 4 s of silence the server reconnects by itself, and nothing interrupts that attempt. A freeze would wait up to 4 s for it.
+//! After 8 s of silence the server reconnects by itself, and nothing interrupts that attempt. A freeze would have to wait for it.
 //! So the agent stops the receiver while it is still connected, and starts it as soon as the primary's server answers a probe.
 //!
-//! The agent also restarts a silent receiver after its own host was paused. The server's timeout did not run meanwhile, and the
-//! primary's next TCP retransmission can be many seconds away.
+//! The agent also restarts a silent receiver after its own host was paused. The primary's next TCP retransmission can be
+//! many seconds away.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use super::{Member, Output, Server, What};
 use crate::ids::{EngineKind, MemberId};
 use crate::time::Clocks;
 
-/// One heartbeat is overdue. There is still time for a probe before the server's own timeout.
+/// One heartbeat is overdue.
 const SILENT_MS: u64 = 1400;
 /// The server's own timeout, which ends a silent connection in any case.
-const NET_TIMEOUT: Duration = Duration::from_secs(4);
+const NET_TIMEOUT: Duration = Duration::from_secs(8);
 /// The pause after a probe that was answered.
 const PROBE_PAUSE: Duration = Duration::from_secs(1);
 

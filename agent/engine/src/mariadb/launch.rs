@@ -142,7 +142,9 @@ const FIXED: &[&str] = &[
     // A stopping receiver opens a connection to the primary to end its dump thread: this is how long a primary that hangs, or is
     // gone, delays a freeze. Seconds; 0 means 30.
     "--rpl-semi-sync-slave-kill-conn-timeout=1",
-    "--slave-net-timeout=4",
+    // Longer than the default stall tolerance, because STOP SLAVE does not interrupt a reconnect. The agent handles a silent
+    // connection earlier.
+    "--slave-net-timeout=8",
     // For ever.
     "--master-retry-count=0",
     // As many as commit at once on a busy primary: fewer fall behind, and a failover waits for them.

@@ -216,9 +216,9 @@ fn owned(config: &Config) -> Vec<String> {
         // Whoever passes over errors parts from the primary without a word.
         "replica-exec-mode=STRICT",
         "replica-skip-errors=OFF",
-        // After a network stall, reconnecting is quicker than waiting for the next TCP retransmission. STOP REPLICA does not
-        // interrupt a reconnect, so the agent pauses the receiver earlier if the primary's host is silent.
-        "replica-net-timeout=4",
+        // Longer than the default stall tolerance, because STOP REPLICA does not interrupt a reconnect. The agent handles a silent
+        // connection earlier.
+        "replica-net-timeout=8",
         "rpl-stop-replica-timeout=10",
         "performance-schema=ON",
         "plugin-load-add=semisync_source.so;semisync_replica.so;mysql_clone.so",
