@@ -77,6 +77,8 @@ class HostCluster:
         def primary() -> Host | None:
             view = self.view()
             members = all(member["server"] == "running" and not member["why_not"] for member in view["members"])
+            # A replaced primary that has just woken up still reports its old role.
+            members = members and all(member["epoch"] == view["epoch"] for member in view["members"])
             settled = view["leader"] and (view["leader"] != view["primary"] or len(self.hosts) == 1)
             healthy = view["phase"] == "serving" and view["sync"]["mode"] != "degraded" and members and settled
             return self.hosts[int(view["primary"]) - 1] if healthy else None

@@ -19,7 +19,7 @@ struct Listing<'a> {
 
 pub(crate) async fn run(client: &Client, must_serve: bool, output: Output) -> Result<(), Failure> {
     let mut view = client.cluster().await?;
-    if must_serve && view.leader.is_none() && client.addresses().len() > 1 {
+    if view.leader.is_none() && client.addresses().len() > 1 {
         view = view_with_leader(client, &view.cluster_id).await.unwrap_or(view);
     }
     let serving = Serving::of(&view);

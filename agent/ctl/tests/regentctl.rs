@@ -140,6 +140,14 @@ fn the_next_address_is_asked_when_one_does_not_answer_and_verbose_says_whom() {
 }
 
 #[test]
+fn list_prefers_a_member_that_has_a_quorum() {
+    let (cut_off, connected) = (Bench::new(), Bench::new());
+    cut_off.fake.with(|world| world.cluster.leader = None);
+    let listed = run(cut_off.directory.path(), &["-a", &format!("{},{}", cut_off.address, connected.address), "list"]);
+    assert!(listed.status.success() && !out(&listed).contains("raft leader NONE"), "{}", out(&listed));
+}
+
+#[test]
 fn on_a_terminal_it_says_once_whom_it_asks() {
     let bench = Bench::new();
     let on_terminal = |rest: &str| {
