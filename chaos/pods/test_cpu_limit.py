@@ -12,9 +12,9 @@ from statefulset import CREATE_ORDERS, SERVER_PORT
 
 LIMIT = "200m"
 QUERIES = 40
-# Each would need days, and needs neither memory nor disk.
+# Each would need days, and needs neither memory nor disk. With JIT, 40 PostgreSQL backends exceed the pod's memory limit.
 HEAVY = (
-    "SELECT max(md5(n::text)) FROM (SELECT generate_series(1, 1000000000000) AS n) AS heavy;"
+    "SET jit = off; SELECT max(md5(n::text)) FROM (SELECT generate_series(1, 1000000000000) AS n) AS heavy;"
     if POSTGRES
     else "SELECT BENCHMARK(1000000000000, SHA2(RAND(), 512)) AS heavy;"
 )
