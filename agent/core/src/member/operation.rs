@@ -179,13 +179,12 @@ impl ServerFacts {
 
 impl Op {
     /// All names, for metrics.
-    pub const NAMES: [&'static str; 14] = [
+    pub const NAMES: [&'static str; 13] = [
         "initialise",
         "start",
         "end_recovery",
         "freeze",
         "follow",
-        "pause_receiver",
         "promote",
         "prepare_stop",
         "demote",
@@ -204,8 +203,7 @@ impl Op {
             Self::Start => "start",
             Self::EndRecovery => "end_recovery",
             Self::Freeze { .. } => "freeze",
-            Self::Follow { .. } => "follow",
-            Self::PauseReceiver => "pause_receiver",
+            Self::Follow { .. } | Self::PauseReceiver => "follow",
             Self::Promote { .. } => "promote",
             Self::PrepareStop => "prepare_stop",
             Self::Demote => "demote",

@@ -80,7 +80,7 @@ fn a_silent_receiver_is_restarted_once_after_its_own_host_was_paused() {
     b.step(silence());
     let (id, pause) = op(&b.step(probed(Responder::Server))).expect("it pauses");
     let (id, resume) = op(&b.step(Input::OpDone { id, outcome: OpOutcome::Done })).expect("it resumes");
-    assert_eq!([pause.name(), resume.name()], ["pause_receiver", "follow"]);
+    assert!(matches!((pause, resume), (Op::PauseReceiver, Op::Follow { .. })));
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     b.step(silence());
     assert_eq!(op(&b.step(probed(Responder::Server))), None);
