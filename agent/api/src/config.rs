@@ -51,11 +51,13 @@ fn parse(whole: &Value) -> Result<FirstSettings, ActError> {
 fn tolerance(body: &Value, current: &Settings) -> Value {
     let new_lease = body["lease_ms"].as_u64().filter(|ms| *ms != current.lease_ms);
     let is_too_short = new_lease.is_some_and(|ms| u128::from(ms) < current.quorum_timeout().as_millis());
+    // Such a client may send back the whole document, with the tolerance as it found it.
+    let is_whole = DERIVED_TIMINGS.iter().all(|name| body.get(name).is_some());
     match body.get(TOLERANCE) {
         None if new_lease.is_some() => json!(0),
         None => json!(current.stall_tolerance_ms),
         Some(Value::Null) => json!(DEFAULT_STALL_TOLERANCE_MS),
-        Some(echoed) if *echoed == current.stall_tolerance_ms && is_too_short => json!(0),
+        Some(echoed) if *echoed == current.stall_tolerance_ms && is_too_short && is_whole => json!(0),
         Some(given) => given.clone(),
     }
 }
@@ -116,6 +118,13 @@ mod tests {
         for (body, expected) in [(edited, Settings::fast()), (json!({}), tolerant(5000))] {
             assert_eq!(settings(body, &tolerant(5000), EngineKind::Postgres, false).expect("valid settings"), expected);
         }
+    }
+
+    #[test]
+    fn a_lease_that_is_too_short_for_the_named_tolerance_is_refused() {
+        let patch = json!({ TOLERANCE: 5000, "lease_ms": 4000 });
+        let error = settings(patch, &tolerant(5000), EngineKind::Mysql, true).expect_err("too short");
+        assert!(error.to_string().contains("too short"), "{error}");
     }
 
     #[test]
