@@ -29,7 +29,8 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     let mut failed_before = false;
     loop {
         tick::rest(if failed_before { AFTER_FAILURE } else { PERIOD }).await;
-        let runs = || shared.server_up.load(Relaxed);
+        // A server that shuts down closes its port first.
+        let runs = || shared.server_up.load(Relaxed) && !state(&shared).stopped;
         let problem = if runs() { problem(&shared, shared.me).await.filter(|_| runs()) } else { None };
         // One failure may be a restart of the server.
         let is_confirmed = std::mem::replace(&mut failed_before, problem.is_some());
