@@ -17,7 +17,8 @@ from commands import CHAOS, error_of, run, wait_for
 from machine import POSTGRES, directory
 from workload import Writer, writing
 
-UNCLEAN = re.compile("Killing the server|terminated by signal|killed by the supervisor|was interrupted|Starting.* crash recovery")
+# "Interrupted while in recovery" is left out: PostgreSQL also logs it after pg_rewind.
+UNCLEAN = re.compile("Killing the server|terminated by signal|killed by the supervisor|interrupted;|Starting.* crash recovery")
 
 
 @pytest.fixture(scope="module")

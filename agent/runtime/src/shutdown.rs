@@ -20,6 +20,8 @@ const ASK: Duration = Duration::from_millis(500);
 pub(crate) const POLL: Duration = Duration::from_millis(100);
 /// One unanswered round is no reason to give up a switchover.
 const HOPELESS_ROUNDS: u32 = 3;
+/// How long a primary delays a switchover that looks hopeless. The rounds above fit into it.
+const SIGNAL_SPREAD: Duration = Duration::from_secs(1);
 
 /// Makes the member leave within `patience`.
 pub(crate) async fn leave(preflight: Preflight, patience: Duration) {
@@ -27,7 +29,8 @@ pub(crate) async fn leave(preflight: Preflight, patience: Duration) {
     let tell = |patience| shared.send(Event::Member(Box::new(Input::Leave { patience })));
     let ordinary = async {
         if own_role(&shared) == Role::Primary {
-            return preflight.leave(patience).await;
+            let _late = timeout(SIGNAL_SPREAD.min(patience / 4), until_switchover_is_possible(&shared)).await;
+            return preflight.leave(patience.saturating_sub(began.elapsed())).await;
         }
         let _late = timeout(patience, let_primary_go_first(&shared)).await;
         tell(patience.saturating_sub(began.elapsed())).await;
@@ -45,6 +48,15 @@ pub(crate) async fn leave(preflight: Preflight, patience: Duration) {
 async fn let_primary_go_first(shared: &Arc<Shared>) {
     let began = Instant::now();
     while waits_for_primary(&state(shared), own_role(shared), &peers(shared).await, began.elapsed()) {
+        sleep(POLL).await;
+    }
+}
+
+/// When all hosts power off, the replicas get their signals moments later. A switchover would then end the primary without a
+/// successor, and without archiving its last commit.
+async fn until_switchover_is_possible(shared: &Arc<Shared>) {
+    sleep(POLL).await;
+    while !can_switch_over(&state(shared), shared.me, &peers(shared).await) {
         sleep(POLL).await;
     }
 }
