@@ -1,6 +1,7 @@
 //! The interface that the agent implements for `regent proxy`. [`regent_proxyapi`] describes the messages.
 
 use async_trait::async_trait;
+use regent_proxyapi::programs::StoredPrograms;
 use regent_proxyapi::{Certificate, CertificateRequest, Login, Report, UnmovableSession, UserVariables, Verifier, View, Watch};
 use serde::Serialize;
 
@@ -20,6 +21,11 @@ pub trait ProxyBackend: Send + Sync {
 
     /// The user variables on the agent's own server.
     async fn user_variables(&self) -> Result<UserVariables, ActError>;
+
+    /// What the stored programs on the agent's own server can do to a session.
+    async fn stored_programs(&self) -> Result<StoredPrograms, ActError> {
+        Err(ActError::Invalid("this agent does not list stored programs".to_owned()))
+    }
 
     /// Issues a certificate for a proxy.
     async fn certificate(&self, request: CertificateRequest) -> Result<Certificate, ActError>;

@@ -20,6 +20,7 @@ pub(crate) mod profiler;
 pub(crate) mod relay;
 pub(crate) mod session;
 pub(crate) mod setup;
+pub(crate) mod stored_programs;
 pub(crate) mod temporary;
 pub(crate) mod tls;
 pub mod tokens;

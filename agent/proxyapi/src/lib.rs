@@ -3,6 +3,7 @@
 //! Each request is a `POST` with a JSON body and a bearer token, over TLS. The proxy always calls, so agents need no list of
 //! proxies. Unknown fields are ignored, which lets neighbouring releases work together.
 
+pub mod programs;
 mod verifier;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,8 @@ pub const REPORT: &str = "/proxy/report";
 pub const LOGIN: &str = "/proxy/login";
 /// An empty object returns [`UserVariables`]. MySQL only.
 pub const USER_VARIABLES: &str = "/proxy/user-variables";
+/// An empty object returns [`programs::StoredPrograms`]. MySQL and MariaDB only.
+pub const STORED_PROGRAMS: &str = "/proxy/stored-programs";
 /// [`CertificateRequest`] returns a [`Certificate`].
 pub const CERTIFICATE: &str = "/proxy/certificate";
 
@@ -29,6 +32,8 @@ pub const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
 pub const DRAIN_BUDGET: Duration = Duration::from_secs(2);
 /// A proxy answers a survey within this time.
 pub const SURVEY_TIMEOUT: Duration = Duration::from_millis(2500);
+/// An agent reads the stored programs within this time.
+pub const STORED_PROGRAMS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most sessions that one [`Report`] lists.
 pub const LISTED_MAX: usize = 50;
 

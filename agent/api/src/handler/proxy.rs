@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hyper::http::request::Parts;
 use regent_connlimit::{Limiter, Limits, Yields};
-use regent_proxyapi::{CERTIFICATE, LOGIN, REPORT, USER_VARIABLES, WATCH};
+use regent_proxyapi::{CERTIFICATE, LOGIN, REPORT, STORED_PROGRAMS, USER_VARIABLES, WATCH};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -14,7 +14,7 @@ use super::private::not_joined;
 use crate::slot::MovableSlot;
 use crate::{ActError, Action, ProxyBackend};
 
-pub(super) const PATHS: [&str; 5] = [WATCH, REPORT, LOGIN, USER_VARIABLES, CERTIFICATE];
+pub(super) const PATHS: [&str; 6] = [WATCH, REPORT, LOGIN, USER_VARIABLES, STORED_PROGRAMS, CERTIFICATE];
 /// Of all proxies together. They may share one address behind NAT.
 const CONNECTIONS_MAX: usize = 4096;
 
@@ -35,6 +35,7 @@ impl ProxyHandler {
             WATCH => json!(self.backend.watch(parse(body)?).await?),
             LOGIN => json!(self.backend.login(parse(body)?).await?),
             USER_VARIABLES => json!(self.backend.user_variables().await?),
+            STORED_PROGRAMS => json!(self.backend.stored_programs().await?),
             CERTIFICATE => json!(self.backend.certificate(parse(body)?).await?),
             _ => {
                 self.backend.report(parse(body)?);

@@ -1,15 +1,21 @@
-//! Reads password verifiers for `regent proxy`.
+//! Reads password verifiers and stored programs for `regent proxy`.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
+use regent_proxyapi::programs::Definition;
 use regent_proxyapi::{Method, UserVariables, Verifier};
 use serde_json::Value;
 
 use super::Mariadb;
 use crate::EngineError;
-use crate::mysql_family::session::{Call, literal};
+use crate::mysql_family::session::{Call, Row, Session, identifier, literal};
+use crate::mysql_family::stored_programs::{self, Catalog, TRIGGERS, VIEWS};
 use crate::traits::ProxyLookups;
+
+const ROUTINES: Catalog = ["type", "name", "CONCAT(param_list, ';', body_utf8)", "mysql.proc"];
+const TABLES: &str = "SELECT table_schema, table_name, table_type FROM information_schema.tables \
+    WHERE table_schema NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys') AND table_type <> 'VIEW'";
 
 #[async_trait]
 impl ProxyLookups for Mariadb {
@@ -21,9 +27,45 @@ impl ProxyLookups for Mariadb {
         Ok(rows.iter().flat_map(|row| native_verifiers(&serde_json::from_str(row.first()).unwrap_or_default())).collect())
     }
 
+    async fn stored_programs(&self, deadline: Duration) -> Result<Option<Vec<Definition>>, EngineError> {
+        let call = Call::new("list stored programs", deadline);
+        let mut session = self.lookups.lock(&call).await?;
+        let limit = format!("SET STATEMENT max_statement_time = {} FOR", deadline.as_secs_f32());
+        let programs = session.rows(&call, &format!("{limit} {}", stored_programs::query(&[ROUTINES, TRIGGERS, VIEWS]))).await?;
+        let mut definitions: Vec<_> = programs.iter().map(stored_programs::definition).collect();
+        let tables = session.rows(&call, &format!("{limit} {TABLES}")).await?;
+        let (sequences, tables): (Vec<_>, Vec<_>) = tables.iter().partition(|row| row.text("table_type") == "SEQUENCE");
+        definitions.extend(sequences.iter().map(|row| Definition::new("SEQUENCE", row.text("table_name"), Some(""))));
+        // A default can reach no other state than that of a sequence.
+        if sequences.is_empty() {
+            return Ok(Some(definitions));
+        }
+        for table in tables {
+            let has_time = call.left() > deadline / 2;
+            let defaults = if has_time { sequence_defaults(&mut session, &call, table).await } else { None };
+            definitions.push(Definition::new("DEFAULT", table.text("table_name"), defaults.as_deref()));
+        }
+        Ok(Some(definitions))
+    }
+
     async fn user_variables(&self, _deadline: Duration) -> Result<Option<UserVariables>, EngineError> {
         Ok(None)
     }
+}
+
+/// The columns of a table that use a sequence. `None` if they cannot be read now.
+///
+/// Describing a view, as `information_schema.columns` does, runs its functions with this session's rights. `HANDLER` refuses
+/// a view, and its lock keeps one from taking the table's name.
+async fn sequence_defaults(session: &mut Session, call: &Call, table: &Row) -> Option<String> {
+    let name = format!("{}.{}", identifier(table.text("table_schema")), identifier(table.text("table_name")));
+    let at_once = "SET STATEMENT lock_wait_timeout = 0 FOR";
+    let sql = format!("{at_once} HANDLER {name} OPEN AS held; {at_once} SHOW CREATE TABLE {name}; HANDLER held CLOSE");
+    let Ok(shown) = session.row(call, &sql).await else {
+        let _may_not_be_open = session.run(call, "HANDLER held CLOSE").await;
+        return None;
+    };
+    Some(shown?.optional("Create Table")?.lines().filter(|line| line.contains("val(")).collect())
 }
 
 /// An account lists its further methods in `auth_or`, such as the old password during a rotation.

@@ -1,16 +1,21 @@
-//! Reads password verifiers and the names of user variables for `regent proxy`.
+//! Reads password verifiers, stored programs and the names of user variables for `regent proxy`.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
+use regent_proxyapi::programs::Definition;
 use regent_proxyapi::{Method, UserVariables, Verifier};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::Mysql;
 use crate::mysql_family::session::{Call, literal};
+use crate::mysql_family::stored_programs::{self, Catalog, TRIGGERS, VIEWS};
 use crate::traits::ProxyLookups;
 use crate::{EngineError, Fault};
+
+const ROUTINES: Catalog =
+    ["IF(routine_body = 'SQL', routine_type, 'EXTERNAL')", "routine_name", "routine_definition", "information_schema.routines"];
 
 #[async_trait]
 impl ProxyLookups for Mysql {
@@ -34,6 +39,12 @@ impl ProxyLookups for Mysql {
         );
         let rows = self.lookups.lock(&call).await?.rows(&call, &sql).await?;
         Ok(rows.iter().flat_map(|row| [row.text("newest"), row.text("retained")]).filter_map(Verifier::parse).collect())
+    }
+
+    async fn stored_programs(&self, deadline: Duration) -> Result<Option<Vec<Definition>>, EngineError> {
+        let call = Call::new("list stored programs", deadline);
+        let rows = self.lookups.lock(&call).await?.rows(&call, &stored_programs::query(&[ROUTINES, TRIGGERS, VIEWS])).await?;
+        Ok(Some(rows.iter().map(stored_programs::definition).collect()))
     }
 
     async fn user_variables(&self, deadline: Duration) -> Result<Option<UserVariables>, EngineError> {

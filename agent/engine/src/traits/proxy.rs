@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use regent_proxyapi::programs::Definition;
 use regent_proxyapi::{Method, UserVariables, Verifier};
 
 use crate::EngineError;
@@ -21,4 +22,12 @@ pub trait ProxyLookups: Send + Sync {
     /// # Errors
     /// As [`crate::traits::Health::status`].
     async fn user_variables(&self, deadline: Duration) -> Result<Option<UserVariables>, EngineError>;
+
+    /// The routines, triggers, views and sequences of all databases. `None` on PostgreSQL, where a session can read them itself.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`].
+    async fn stored_programs(&self, _deadline: Duration) -> Result<Option<Vec<Definition>>, EngineError> {
+        Ok(None)
+    }
 }

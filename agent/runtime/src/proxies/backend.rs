@@ -10,7 +10,10 @@ use regent_api::{ActError, ProxyBackend, ProxySessions};
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{Authority, DatabaseCa};
 use regent_node::state::database_ca;
-use regent_proxyapi::{Certificate, CertificateRequest, Login, Report, UserVariables, Verifier, View, Watch};
+use regent_proxyapi::programs::StoredPrograms;
+use regent_proxyapi::{
+    Certificate, CertificateRequest, Login, Report, STORED_PROGRAMS_TIMEOUT, UserVariables, Verifier, View, Watch,
+};
 use rustls::pki_types::ServerName;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -63,6 +66,14 @@ impl ProxyBackend for AgentProxyBackend {
         let (engine, _permit) = self.begin_lookup()?;
         let variables = engine.user_variables(LOOKUP_DEADLINE).await.map_err(unavailable)?;
         variables.ok_or_else(|| ActError::Invalid("the agent lists user variables only on MySQL".to_owned()))
+    }
+
+    async fn stored_programs(&self) -> Result<StoredPrograms, ActError> {
+        let (engine, _permit) = self.begin_lookup()?;
+        let definitions = engine.stored_programs(STORED_PROGRAMS_TIMEOUT).await.map_err(unavailable)?;
+        let definitions = definitions
+            .ok_or_else(|| ActError::Invalid("the agent lists stored programs only on MySQL and MariaDB".to_owned()))?;
+        tokio::task::spawn_blocking(move || StoredPrograms::summarize(&definitions)).await.map_err(unavailable)
     }
 
     async fn certificate(&self, request: CertificateRequest) -> Result<Certificate, ActError> {

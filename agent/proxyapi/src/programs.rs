@@ -1,0 +1,135 @@
+//! What the stored programs of MySQL and MariaDB can do with session state that the server does not report.
+//!
+//! An account can run programs whose definitions it may not read, so an agent summarizes them. The summary has hashes of names
+//! and no text. Names ignore the database, which can only add effects.
+
+mod body;
+
+use std::collections::{BTreeMap, HashMap};
+
+use serde::{Deserialize, Serialize};
+
+/// Reads `ROW_COUNT()` of an earlier statement.
+pub const ROW_COUNT: u16 = 1;
+/// Reads `FOUND_ROWS()` of an earlier statement.
+pub const FOUND_ROWS: u16 = 1 << 1;
+/// Reads the warnings of an earlier statement.
+pub const WARNINGS: u16 = 1 << 2;
+/// Reads `LASTVAL()`.
+pub const SEQUENCE_VALUE: u16 = 1 << 3;
+/// Gives `LASTVAL()` a value.
+pub const USES_SEQUENCE: u16 = 1 << 4;
+/// Leaves a `SET TRANSACTION` for the caller's next transaction.
+pub const SETS_TRANSACTION: u16 = 1 << 5;
+/// Changes the role, or one of [`PREPARE_VARIABLES`].
+pub const SETS_PREPARE_VARIABLE: u16 = 1 << 6;
+/// Keeps state that cannot be read, such as the variables of a package.
+pub const KEEPS_STATE: u16 = 1 << 7;
+/// Assigns `time_zone`.
+pub const SETS_TIME_ZONE: u16 = 1 << 8;
+/// What unknown SQL can do without the help of a stored program.
+pub const DYNAMIC: u16 = !(USES_SEQUENCE | KEEPS_STATE);
+
+/// A statement keeps the values that these had when it was prepared. That also holds for `sql_mode` and the character set,
+/// which the server restores when a program returns.
+pub const PREPARE_VARIABLES: &[&str] = &[
+    "character_set_collations",
+    "default_collation_for_utf8mb4",
+    "default_week_format",
+    "div_precision_increment",
+    "lc_time_names",
+    "old_mode",
+];
+
+/// The hash of a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct NameKey(u64);
+
+/// An object in the server's catalog.
+#[derive(Clone, Debug)]
+pub struct Definition {
+    kind: String,
+    name: String,
+    body: Option<String>,
+}
+
+/// The effects that a statement can have by naming an object, including those of the objects that this one names.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct StoredPrograms {
+    effects: BTreeMap<NameKey, u16>,
+}
+
+impl NameKey {
+    /// Only the first word counts. All words beyond ASCII are alike, because their bytes depend on the character set.
+    pub fn new(name: &[u8]) -> Self {
+        let word = name.split(|byte| !is_word(*byte)).find(|word| !word.is_empty()).filter(|word| word.is_ascii());
+        // FNV-1a. Unlike the standard library's hash, it is the same in every release.
+        let step = |hash: u64, byte: &u8| (hash ^ u64::from(byte.to_ascii_lowercase())).wrapping_mul(0x0100_0000_01b3);
+        Self(word.unwrap_or_default().iter().fold(0xcbf2_9ce4_8422_2325, step) << 1)
+    }
+
+    /// Procedures have their own keys, so that no column is taken for one.
+    #[must_use]
+    pub fn of_procedure(self) -> Self {
+        Self(self.0 | 1)
+    }
+
+    /// Whether this comes from [`Self::of_procedure`].
+    pub fn is_procedure(self) -> bool {
+        self == self.of_procedure()
+    }
+}
+
+impl Definition {
+    /// `kind` is the catalog's word, such as `PROCEDURE`. A trigger or default has its table's name. An unknown body can do anything.
+    pub fn new(kind: &str, name: &str, body: Option<&str>) -> Self {
+        Self { kind: kind.to_owned(), name: name.to_owned(), body: body.map(str::to_owned) }
+    }
+}
+
+impl StoredPrograms {
+    /// Takes time in proportion to the size of the definitions.
+    pub fn summarize(definitions: &[Definition]) -> Self {
+        let mut callers: HashMap<NameKey, Vec<(NameKey, u16)>> = HashMap::new();
+        let (mut pending, mut dynamic) = (Vec::new(), Vec::new());
+        for Definition { kind, name, body } in definitions {
+            let (key, is_procedure) = (NameKey::new(name.as_bytes()), kind == "PROCEDURE");
+            let key = if is_procedure { key.of_procedure() } else { key };
+            let found = body::scan(body.as_deref().unwrap_or_default());
+            let inherent = match kind.as_str() {
+                "SEQUENCE" => USES_SEQUENCE,
+                "DEFAULT" if body.is_none() => USES_SEQUENCE | SEQUENCE_VALUE,
+                "PROCEDURE" | "FUNCTION" | "TRIGGER" | "VIEW" | "DEFAULT" => 0,
+                _ => KEEPS_STATE | DYNAMIC,
+            };
+            pending.push((key, found.effects | inherent));
+            // The server refuses dynamic SQL in functions and triggers.
+            dynamic.extend((body.is_none() && kind != "DEFAULT" || is_procedure && found.executes).then_some(key));
+            found.names.into_iter().for_each(|(callee, passed)| callers.entry(callee).or_default().push((key, passed)));
+        }
+        let anything = pending.iter().fold(DYNAMIC, |all, (_, effects)| all | effects);
+        pending.extend(dynamic.into_iter().map(|key| (key, anything)));
+        let mut programs = Self::default();
+        while let Some((key, effects)) = pending.pop() {
+            if effects & !programs.effects_of(key) != 0 {
+                *programs.effects.entry(key).or_default() |= effects;
+                pending.extend(callers.get(&key).into_iter().flatten().map(|(caller, passed)| (*caller, effects & passed)));
+            }
+        }
+        programs
+    }
+
+    /// The effects of one name.
+    pub fn effects_of(&self, name: NameKey) -> u16 {
+        self.effects.get(&name).copied().unwrap_or_default()
+    }
+
+    /// The effects of all names that `includes` accepts.
+    pub fn effects_of_any(&self, includes: impl Fn(NameKey) -> bool) -> u16 {
+        self.effects.iter().filter(|(name, _)| includes(**name)).fold(0, |all, (_, effects)| all | effects)
+    }
+}
+
+fn is_word(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..)
+}
