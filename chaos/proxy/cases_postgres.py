@@ -160,11 +160,9 @@ def statement_whose_columns_have_changed(stage: Stage) -> Steps:
 
 
 @case
-def currval_fails_after_a_move(stage: Stage) -> Steps:
-    session = stage.connect("SELECT nextval('numbers')")
-    yield
-    with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState):
-        session.value("currval('numbers')")
+def currval_needs_a_nextval_after_a_move(stage: Stage) -> Steps:
+    stale, session = (stage.connect("SELECT nextval('numbers')") for _ in range(2))
+    yield from stage.closes(stale, "previous_result", listed=False, request="SELECT currval('numbers')")
     assert session.value("nextval('numbers')") == session.value("currval('numbers')")
 
 

@@ -31,6 +31,10 @@ const CONCURRENT_LOOKUPS: usize = 2;
 /// A password, or a key that is derived from one.
 pub(crate) type Secret = Zeroizing<Vec<u8>>;
 
+#[derive(Debug, thiserror::Error)]
+#[error("this agent does not support proxies: upgrade it")]
+pub(crate) struct Unsupported;
+
 pub(crate) struct Agents {
     dns: Arc<DnsCache>,
     ca_file: PathBuf,
@@ -74,7 +78,7 @@ impl Agents {
         match reply.status.as_u16() {
             200..300 => Ok(reply.json()?),
             401 => bail!("the agent does not know the token in --token-file: copy named_tokens_file to every member"),
-            404 | 405 => bail!("this agent does not support proxies: upgrade it"),
+            404 | 405 => Err(Unsupported.into()),
             _ => bail!("{}: {}", reply.status, reply.json::<Value>().unwrap_or_default()["error"].as_str().unwrap_or_default()),
         }
     }
@@ -85,12 +89,13 @@ impl Agents {
         route: &Route,
         path: &str,
         body: &impl Serialize,
+        limit: Duration,
     ) -> anyhow::Result<T> {
         let others = route.agents.iter().filter(|agent| Some(*agent) != route.primary_agent.as_ref());
         let agents: Vec<_> = route.primary_agent.iter().chain(others).collect();
         let mut first_error = None;
         for agent in agents {
-            match Box::pin(self.call(agent, path, body, REQUEST_TIMEOUT)).await {
+            match Box::pin(self.call(agent, path, body, limit)).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => first_error.get_or_insert(error),
             };
@@ -116,7 +121,9 @@ impl Agents {
         if let Some(found) = cached() {
             return Ok(Some(found));
         }
-        let Some(verifier) = self.call_any::<Option<Verifier>>(route, LOGIN, &login).await? else { return Ok(None) };
+        let Some(verifier) = self.call_any::<Option<Verifier>>(route, LOGIN, &login, REQUEST_TIMEOUT).await? else {
+            return Ok(None);
+        };
         let mut verifiers = lock(&self.verifiers);
         if verifiers.len() >= CACHED_ACCOUNTS_MAX {
             verifiers.clear();

@@ -7,6 +7,7 @@ mod kill;
 mod ledger;
 mod lexer;
 mod login;
+mod programs;
 mod reply;
 mod state;
 mod statements;
@@ -28,6 +29,7 @@ use self::connection::Connection;
 use self::handshake::Greeting;
 use self::kill::Registration;
 use self::login::Credential;
+use self::programs::{Lookup, Programs};
 use self::wire::Packets;
 use crate::catalog_cache::CatalogCache;
 use crate::error::{Cause, Error, Result};
@@ -48,6 +50,7 @@ pub(crate) struct Common {
     connection_ids: kill::ConnectionIds,
     user_variables: variables::NameCache,
     system_variables: CatalogCache<variables::Catalog>,
+    stored_programs: CatalogCache<Programs>,
 }
 
 pub(crate) struct Mysql {
@@ -60,12 +63,14 @@ pub(crate) struct Mysql {
     /// `None` if the login cannot be repeated.
     credential: Option<Credential>,
     registration: Registration,
+    /// Set from a capture until the session runs again.
+    lookup: Option<Lookup>,
 }
 
 impl Default for Common {
     fn default() -> Self {
-        let (connection_ids, user_variables, system_variables) = Default::default();
-        Self { seats: Seats::new(SILENT_CLIENTS_MAX), connection_ids, user_variables, system_variables }
+        let (connection_ids, user_variables, system_variables, stored_programs) = Default::default();
+        Self { seats: Seats::new(SILENT_CLIENTS_MAX), connection_ids, user_variables, system_variables, stored_programs }
     }
 }
 
@@ -107,7 +112,7 @@ impl Mysql {
         let mut tracker = MysqlTracker::new(&handshake, &greeting, &ok)?;
         tracker.resolve_id = Some(registration.point_to(target.token, greeting.connection_id()));
         client.write(&ok);
-        Ok(Self { shared: Arc::clone(shared), tracker, greeting, handshake, user, credential, registration })
+        Ok(Self { shared: Arc::clone(shared), tracker, greeting, handshake, user, credential, registration, lookup: None })
     }
 
     fn connection<'a>(&self, relay: &'a mut Relay) -> Connection<'a> {
@@ -146,11 +151,24 @@ impl Protocol for Mysql {
 
     async fn capture(&mut self, relay: &mut Relay, occasion: u64) -> Result<Self::State> {
         self.inspect(relay, occasion).await?;
-        self.tracker.ledger.lose_previous_result();
-        self.read_state(&mut self.connection(relay), occasion).await
+        self.lookup = Some(Lookup::start(&self.shared, occasion));
+        let mut connection = self.connection(relay);
+        // MariaDB keeps warnings until a statement uses a table, so the last reply does not tell.
+        let warnings = connection.number("SELECT @@warning_count LIMIT 1").await;
+        self.tracker.ledger.lose_previous_result(!matches!(warnings, Ok(Some(0))));
+        warnings?;
+        self.read_state(&mut connection, occasion).await
+    }
+
+    async fn resume(&mut self) {
+        if let Some(lookup) = &self.lookup {
+            self.tracker.ledger.programs = lookup.result(&self.shared).await;
+        }
+        self.lookup = None;
     }
 
     async fn restore(&mut self, relay: &mut Relay, target: &Arc<Target>, state: &Self::State) -> Result<()> {
+        self.resume().await;
         let mut server = Packets::new(&mut relay.server);
         let greeting = Greeting::parse(&server.read().await?)?;
         if !greeting.is_same_series(&self.greeting) {
@@ -160,6 +178,7 @@ impl Protocol for Mysql {
         let auth = credential.respond(&self.handshake.plugin, &greeting.nonce())?;
         login::send_handshake(&mut server, target, &self.handshake.with_auth(auth), relay.client.is_tls()).await?;
         login::authenticate_again(&mut server, credential).await?;
+        self.tracker.ledger.check_programs()?;
         state.restore(&mut self.connection(relay), &mut self.tracker).await?;
         self.tracker.resolve_id = Some(self.registration.point_to(target.token, greeting.connection_id()));
         self.greeting = greeting;

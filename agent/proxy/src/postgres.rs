@@ -2,8 +2,12 @@
 
 mod batch;
 mod cancel;
+mod catalog;
 mod custom_settings;
+mod ledger;
 mod login;
+mod parse_context;
+mod scan;
 mod scram;
 mod startup;
 mod state;
@@ -36,7 +40,7 @@ const CONNECTION_REJECTED: &str = "08004";
 #[derive(Default)]
 pub(crate) struct Common {
     cancel_keys: cancel::Keys,
-    catalog: CatalogCache<custom_settings::Names>,
+    catalog: CatalogCache<catalog::Catalog>,
 }
 
 pub(crate) struct Postgres {
@@ -105,8 +109,8 @@ impl Protocol for Postgres {
     }
 
     async fn capture(&mut self, relay: &mut Relay, occasion: u64) -> Result<Self::State> {
-        let custom_settings = self.check_movable(relay, occasion).await?;
-        self.read_state(relay, &custom_settings).await
+        let plan = self.check_movable(relay, occasion).await?;
+        self.read_state(relay, plan).await
     }
 
     async fn restore(&mut self, relay: &mut Relay, target: &Arc<Target>, state: &Self::State) -> Result<()> {
@@ -116,9 +120,8 @@ impl Protocol for Postgres {
         if welcome.parameters.major_version() != self.tracker.parameters.major_version() {
             return Err(Cause::MajorVersion.into());
         }
-        state.restore(&mut relay.server, &mut welcome.parameters, self.tracker.unnamed_statement()).await?;
+        state.restore(&mut relay.server, &mut welcome.parameters, &mut self.tracker).await?;
         self.tracker.parameters.update(welcome.parameters, &mut relay.client.output);
-        self.tracker.moved();
         self.cancel.backend.send_replace(Backend { target: Arc::clone(target), key: welcome.cancel_key, held: true });
         Ok(())
     }

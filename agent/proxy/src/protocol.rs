@@ -36,6 +36,9 @@ pub(crate) trait Protocol: Sized {
     /// Reads the state of the idle session.
     async fn capture(&mut self, relay: &mut Relay, occasion: u64) -> Result<Self::State>;
 
+    /// The session continues on the connection whose state was read.
+    async fn resume(&mut self) {}
+
     /// Logs in on a new server connection, restores the state and checks it.
     async fn restore(&mut self, relay: &mut Relay, target: &Arc<Target>, state: &Self::State) -> Result<()>;
 

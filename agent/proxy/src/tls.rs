@@ -20,6 +20,7 @@ use tokio::time::sleep;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client};
 use x509_parser::oid_registry as oid;
 
+use crate::agents::REQUEST_TIMEOUT;
 use crate::args::{Args, host, host_name};
 use crate::error::Result;
 use crate::peer::Peer;
@@ -65,7 +66,8 @@ impl Identity {
         hosts.sort();
         hosts.dedup();
         let route = shared.wait_for_route(|route| route.target.is_some().then(|| route.clone())).await;
-        let issued: Certificate = shared.agents.call_any(&route, CERTIFICATE, &CertificateRequest { hosts }).await?;
+        let issued: Certificate =
+            shared.agents.call_any(&route, CERTIFICATE, &CertificateRequest { hosts }, REQUEST_TIMEOUT).await?;
         Self::new(&issued.chain, &issued.key)
     }
 

@@ -1,15 +1,12 @@
 //! Recognizes the statements that create or remove session state which the server cannot list.
 
-use std::hash::{DefaultHasher, Hasher as _};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use regent_proxyapi::programs::{FOUND_ROWS, NameKey, PREPARE_VARIABLES, ROW_COUNT, SEQUENCE_VALUE, WARNINGS};
 
 use super::kill::FIRST_ID;
 use super::lexer::{Lexer, Token};
-
-// What a statement can learn about earlier ones, as bits.
-pub(super) const ROW_COUNT: u8 = 1;
-pub(super) const FOUND_ROWS: u8 = 2;
-pub(super) const WARNINGS: u8 = 4;
-pub(super) const SEQUENCE_VALUE: u8 = 8;
+use super::programs::Names;
 
 /// A statement is recognized by this many tokens.
 const TOKENS_MAX: usize = 1024;
@@ -45,18 +42,27 @@ pub(super) enum Effect {
     Rename,
     Use(Name),
     Assign(Name),
-    /// These two change how the server parses statements. The value identifies the assignment.
-    CharacterSet(u64),
-    SqlMode(u64),
+    /// Changes how the server prepares statements. The hash identifies an assignment that always has the same result.
+    Context(&'static str, Option<u64>),
     Prepare {
         name: Name,
         is_repeatable: bool,
+        inner: Box<Inner>,
     },
+    Execute(Name),
     Deallocate(Name),
     Kill {
         query_only: bool,
         id: u32,
     },
+}
+
+/// What a statement in a string can reach.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Inner {
+    pub(super) names: Names,
+    pub(super) reads: u16,
+    pub(super) has_time_literal: bool,
 }
 
 /// What the statements of one request do if they succeed.
@@ -66,9 +72,17 @@ pub(super) struct Effects {
     pub(super) statements: usize,
     /// The request has a stored program's body, whose statements may not run.
     pub(super) is_compound: bool,
-    pub(super) reads: u8,
-    pub(super) writes: u8,
+    /// The results of earlier statements that it asks for, and those that it certainly replaces.
+    pub(super) reads: u16,
+    pub(super) writes: u16,
     pub(super) counts_rows: bool,
+    /// It writes to a table, which uses up a `SET TRANSACTION`.
+    pub(super) changes_rows: bool,
+    /// The server may convert such a literal to the session's time zone when it prepares the statement.
+    pub(super) has_time_literal: bool,
+    pub(super) names: Names,
+    is_inner: bool,
+    is_definition: bool,
 }
 
 /// The tokens of a statement that are not yet matched.
@@ -76,32 +90,85 @@ struct Rest<'a>(&'a [Token<'a>]);
 
 impl Effects {
     pub(super) fn of(sql: &[u8], backslash_escapes: bool) -> Self {
-        let (mut effects, mut lexer) = (Self::default(), Lexer::new(sql, backslash_escapes));
+        Self::default().scan(Lexer::new(sql, backslash_escapes))
+    }
+
+    fn scan(mut self, mut lexer: Lexer<'_>) -> Self {
         while let Some(first) = lexer.find(|token| !matches!(token, Token::Symbol(b';' | b'('))) {
-            let (is_ordinary, is_definition) = (first.is_any(ORDINARY), effects.is_compound || first.is("create"));
+            let is_ordinary = first.is_any(ORDINARY);
             let (mut tokens, mut previous) = (if is_ordinary { Vec::new() } else { vec![first] }, first);
+            let mut may_call = self.is_compound || first.is_any(&["call", "begin", "declare"]);
+            self.note_name(first, self.is_compound);
             for token in lexer.by_ref().take_while(|token| *token != Token::Symbol(b';')) {
-                if !is_definition {
-                    effects.note_pair(previous, token);
-                }
+                self.note_pair(previous, token);
+                self.note_name(token, may_call);
+                may_call |= !is_ordinary && token.is_any(&["call", "then", "loop"]);
                 if !is_ordinary && tokens.len() < TOKENS_MAX {
                     tokens.push(token);
                 }
                 previous = token;
             }
-            effects.note_statement(Rest(&tokens));
-            effects.statements += 1;
-            effects.writes |= ROW_COUNT | WARNINGS;
-            effects.writes |= if first.is_any(&["select", "with", "show", "call", "execute"]) { FOUND_ROWS } else { 0 };
+            self.note_statement(Rest(&tokens));
+            self.statements += 1;
+            if self.is_compound {
+                self.names.is_dynamic |= !self.is_definition && Rest(&tokens).has(&["execute", "set"]);
+            } else {
+                self.names.is_dynamic |= tokens.len() == TOKENS_MAX && first.is("set");
+                self.changes_rows = first.is_any(&["insert", "update", "delete", "replace"]);
+                self.writes |= ROW_COUNT | if self.changes_rows { WARNINGS } else { 0 };
+                self.writes |= if first.is("select") { FOUND_ROWS } else { 0 };
+            }
         }
-        effects
+        self
     }
 
-    fn read(&mut self, what: u8) {
+    pub(super) fn include(&mut self, inner: &Inner) {
+        self.names.extend(&inner.names);
+        self.reads |= inner.reads;
+    }
+
+    fn note_name(&mut self, token: Token<'_>, may_call: bool) {
+        if let Token::Quoted(b'\'' | b'"', [b'0'..=b'9', b'0'..=b'9', _, _, _, _, ..]) = token {
+            self.has_time_literal = true;
+        }
+        let name = match token {
+            Token::Word(word) if !word.iter().all(u8::is_ascii_digit) => NameKey::new(word),
+            Token::Quoted(b'`' | b'"', text) => NameKey::new(text),
+            _ => return,
+        };
+        self.names.add(name);
+        if may_call {
+            self.names.add(name.of_procedure());
+        }
+    }
+
+    /// The statement in a string literal, and whether it leaves the session as it is.
+    fn inner(&self, tokens: &[Token<'_>]) -> (Inner, bool) {
+        let text = match tokens {
+            [literal @ Token::Quoted(b'\'' | b'"', _), rest @ ..] if rest.first().is_none_or(|next| next.is("using")) => {
+                literal.name()
+            }
+            _ => None,
+        };
+        // The server refuses a third level.
+        let Some(text) = text.filter(|_| !self.is_inner) else { return (Inner::unknown(), false) };
+        let mut inner = Self { is_inner: true, ..Self::default() }.scan(Lexer::new(&text, true));
+        // Whether a backslash escapes depends on `sql_mode` and the character set.
+        if text.contains(&b'\\') {
+            inner = inner.scan(Lexer::new(&unescape(&text), true));
+        }
+        let is_repeatable = inner.list.is_empty() && inner.reads == 0;
+        inner.names.is_dynamic |= !inner.list.is_empty();
+        (Inner { names: inner.names, reads: inner.reads, has_time_literal: inner.has_time_literal }, is_repeatable)
+    }
+
+    fn read(&mut self, what: u16) {
         self.reads |= what & !self.writes;
     }
 
     fn note_pair(&mut self, first: Token<'_>, second: Token<'_>) {
+        // The server finds most of its functions by a quoted name too.
+        let first = if let Token::Quoted(b'`' | b'"', name) = first { Token::Word(name) } else { first };
         match (first, second) {
             (_, Token::Symbol(b'(')) if first.is("get_lock") => self.list.push(Effect::GetLock),
             (_, Token::Symbol(b'(')) if first.is("release_lock") => self.list.push(Effect::ReleaseLock),
@@ -130,6 +197,8 @@ impl Effects {
             b"lock" if rest.eat("instance") => list.push(Acquire(Resource::BackupLock("instance"))),
             b"unlock" if rest.eat("instance") => list.push(Release(Resource::BackupLock("instance"))),
             b"lock" => list.extend([Acquire(Resource::TableLocks), Count("Com_lock_tables")]),
+            // It resets the counters that reveal the work of stored programs.
+            b"flush" if rest.has(&["status"]) => list.push(Acquire(Resource::Variable(b"status".to_vec()))),
             b"flush" if rest.has(&["lock", "export"]) => list.push(Acquire(Resource::TableLocks)),
             b"unlock" => list.push(Release(Resource::TableLocks)),
             b"backup" if rest.eat("stage end") => list.push(Release(Resource::BackupLock("stage"))),
@@ -140,12 +209,9 @@ impl Effects {
             b"alter" if rest.has(&["rename"]) => list.push(Effect::Rename),
             b"prepare" => {
                 let name = rest.name()?.to_ascii_lowercase();
-                // `EXECUTE` is not followed, so only a statement without effects may move.
-                let inner = rest.statement_after("from");
-                list.push(Effect::Prepare {
-                    name,
-                    is_repeatable: inner.is_some_and(|inner| inner.list.is_empty() && inner.reads == 0),
-                });
+                rest.eat("from");
+                let (inner, is_repeatable) = self.inner(rest.0);
+                self.list.push(Effect::Prepare { name, is_repeatable, inner: Box::new(inner) });
             }
             b"drop" | b"deallocate" if rest.eat("prepare") => list.push(Effect::Deallocate(rest.name()?.to_ascii_lowercase())),
             b"drop" if ["table", "tables", "temporary table", "temporary tables"].iter().any(|words| rest.eat(words)) => {
@@ -154,9 +220,10 @@ impl Effects {
                     rest.0.split(|token| *token == Token::Symbol(b',')).filter_map(|name| Rest(name).table()).map(Release),
                 );
             }
-            b"execute" => self.read(rest.statement_after("immediate")?.reads),
+            b"execute" if rest.eat("immediate") => self.include(&self.inner(rest.0).0),
+            b"execute" => list.push(Effect::Execute(rest.name()?.to_ascii_lowercase())),
             b"kill" => self.note_kill(rest)?,
-            b"begin" => self.is_compound |= rest.eat("not atomic"),
+            b"begin" => self.is_compound |= !rest.0.is_empty() && !rest.eat("work"),
             b"if" | b"case" | b"loop" | b"while" | b"repeat" | b"for" | b"declare" => self.is_compound = true,
             _ => {}
         }
@@ -172,7 +239,8 @@ impl Effects {
             self.list.extend(["Com_create_table", "Com_create_temporary_table"].map(Effect::Count));
             self.list.push(Effect::Acquire(rest.table()?));
         } else {
-            self.is_compound |= rest.has(&["procedure", "function", "trigger", "event", "package"]);
+            self.is_definition |= rest.has(&["procedure", "function", "trigger", "event", "package"]);
+            self.is_compound |= self.is_definition;
         }
         Some(())
     }
@@ -203,32 +271,64 @@ impl Effects {
             self.list.push(Effect::Acquire(Resource::NextTransaction));
         } else if rest.eat("resource group") {
             self.list.push(Effect::Acquire(Resource::Variable(b"resource group".to_vec())));
-        } else if !rest.eat("statement") {
+        } else if rest.eat("statement") {
+            let inner = rest.0.iter().skip_while(|token| !token.is("for")).nth(1);
+            self.names.is_dynamic |= !inner.is_some_and(|first| first.is_any(ORDINARY) || first.is("call"));
+        } else if rest.0.first().is_some_and(|first| first.is("role")) {
+            // Preparing a statement can run the functions in it.
+            self.list.push(Effect::Context("role", Some(hash(rest.0))));
+        } else {
             let mut depth = 0;
             let ends_assignment = |token: &Token<'_>| {
                 depth += i32::from(*token == Token::Symbol(b'(')) - i32::from(*token == Token::Symbol(b')'));
                 depth == 0 && *token == Token::Symbol(b',')
             };
-            self.list.extend(rest.0.split(ends_assignment).filter_map(assignment));
+            self.list.extend(rest.0.split(ends_assignment).filter_map(assignment).flatten());
         }
     }
 }
 
-/// The effect of one item of a `SET`.
-fn assignment(tokens: &[Token<'_>]) -> Option<Effect> {
+impl Inner {
+    pub(super) fn unknown() -> Self {
+        let mut inner = Self::default();
+        inner.names.is_dynamic = true;
+        inner
+    }
+}
+
+fn unescape(text: &[u8]) -> Vec<u8> {
+    let mut bytes = text.iter().copied();
+    let next = || match bytes.next()? {
+        b'\\' => bytes.next().map(|byte| if b"nrt".contains(&byte) { b'\n' } else { byte }),
+        byte => Some(byte),
+    };
+    std::iter::from_fn(next).collect()
+}
+
+fn hash(tokens: &[Token<'_>]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    tokens.iter().filter_map(|token| token.name()).for_each(|text| text.hash(&mut hasher));
+    hasher.finish()
+}
+
+/// The effects of one item of a `SET`.
+fn assignment(tokens: &[Token<'_>]) -> Option<Vec<Effect>> {
     let unprefixed = tokens.strip_prefix(&[Token::Symbol(b'@'); 2]);
     let mut rest = Rest(unprefixed.unwrap_or(tokens));
     let has_scope = rest.eat("session") || rest.eat("local");
     rest.eat_symbol(b'.');
     let name = rest.name()?.to_ascii_lowercase();
-    let mut value = DefaultHasher::new();
-    tokens.iter().filter_map(|token| token.name()).for_each(|text| value.write(&text));
-    Some(match str::from_utf8(&name).ok()? {
+    let is_literal = |token: &Token<'_>| !token.is("default") && !matches!(token, Token::Symbol(symbol) if *symbol != b'=');
+    let value = rest.0.iter().all(is_literal).then(|| hash(rest.0));
+    if let Some(variable) = PREPARE_VARIABLES.iter().chain(&["sql_mode", "time_zone"]).find(|known| known.as_bytes() == name) {
+        return Some(vec![Effect::Context(variable, value), Effect::Assign(name)]);
+    }
+    Some(vec![match str::from_utf8(&name).ok()? {
         "global" | "persist" | "persist_only" => return None,
-        "names" | "charset" | "character" | "character_set_client" | "character_set_connection" | "collation_connection" => {
-            Effect::CharacterSet(value.finish())
+        "names" => Effect::Context("names", value),
+        "charset" | "char" | "character" | "character_set_client" | "character_set_connection" | "collation_connection" => {
+            Effect::Context("names", None)
         }
-        "sql_mode" => Effect::SqlMode(value.finish()),
         "transaction_isolation" | "transaction_read_only" | "tx_isolation" | "tx_read_only"
             if unprefixed.is_some() && !has_scope =>
         {
@@ -237,7 +337,7 @@ fn assignment(tokens: &[Token<'_>]) -> Option<Effect> {
         text if !ONE_TIME_VARIABLES.contains(&text) => Effect::Assign(name),
         _ if rest.has(&["default"]) => Effect::Release(Resource::Variable(name)),
         _ => Effect::Acquire(Resource::Variable(name)),
-    })
+    }])
 }
 
 impl Rest<'_> {
@@ -253,12 +353,6 @@ impl Rest<'_> {
 
     fn eat_symbol(&mut self, symbol: u8) -> bool {
         self.0.first() == Some(&Token::Symbol(symbol)) && self.0.split_off_first().is_some()
-    }
-
-    /// The effects of the string literal that follows `keyword` and ends the statement.
-    fn statement_after(&mut self, keyword: &str) -> Option<Effects> {
-        let (true, [Token::Quoted(b'\'' | b'"', sql)]) = (self.eat(keyword), self.0) else { return None };
-        Some(Effects::of(sql, true))
     }
 
     fn has(&self, keywords: &[&str]) -> bool {

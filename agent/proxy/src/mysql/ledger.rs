@@ -2,13 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::effects::{Effect, Effects, FOUND_ROWS, ROW_COUNT, Resource, SEQUENCE_VALUE, WARNINGS};
-use super::statements::{Context, Statements};
+use regent_proxyapi::programs::{
+    FOUND_ROWS, KEEPS_STATE, ROW_COUNT, SEQUENCE_VALUE, SETS_PREPARE_VARIABLE, SETS_TIME_ZONE, SETS_TRANSACTION, USES_SEQUENCE,
+    WARNINGS,
+};
+
+use super::effects::{Effect, Effects, Inner, Resource};
+use super::programs::{History, Programs};
+use super::statements::{Context, Source, Statements};
 use crate::error::Cause;
 
 const ENTRIES_MAX: usize = 256;
 const NAME_MAX: usize = 256;
-const PREPARES: &str = "Com_prepare_sql";
+pub(super) const PREPARES: &str = "Com_prepare_sql";
+pub(super) const DEALLOCATIONS: &str = "Com_dealloc_sql";
 /// The table exists, is forbidden, is missing or is locked. The server counts such a statement, unlike one that its parser rejects.
 const EXECUTION_ERRORS: [u16; 4] = [1050, 1142, 1146, 1205];
 
@@ -37,9 +44,14 @@ pub(super) struct Ledger {
     /// The last statement was `SET TRANSACTION`.
     pub(super) transaction_follows: bool,
     /// The results of earlier statements that the server no longer has.
-    lost: u8,
+    lost: u16,
     has_warnings: bool,
     reads_results: bool,
+    /// As of the last drain.
+    pub(super) programs: Programs,
+    history: History,
+    /// No `SET TRANSACTION` of this request or an earlier one is pending.
+    last_transaction: u64,
 }
 
 impl Ledger {
@@ -51,7 +63,7 @@ impl Ledger {
     pub(super) fn expected_counters(&self) -> Vec<(&'static str, u64, Cause)> {
         // MySQL has no counter for temporary tables alone.
         let creates = if self.is_mariadb { "Com_create_temporary_table" } else { "Com_create_table" };
-        let prepares = (self.statements.named_count() > 0).then_some((PREPARES, Cause::PreparedStatement));
+        let prepares = [PREPARES, DEALLOCATIONS].map(|name| (name, Cause::PreparedStatement));
         let counters = [(creates, Cause::TemporaryTable), ("Com_lock_tables", Cause::Lock), ("Com_ha_open", Cause::Cursor)];
         counters
             .into_iter()
@@ -75,32 +87,71 @@ impl Ledger {
         self.reads_results || self.has_warnings
     }
 
-    /// Fails for a statement that would get a wrong answer.
+    /// Fails if a stored program may have left state that the server does not show.
+    pub(super) fn check_programs(&self) -> Result<(), Cause> {
+        let changed_under = |effect, matters: fn(&&Source) -> bool| {
+            let sources = self.statements.sources().filter_map(|(_, source)| source).filter(matters);
+            sources.map(|source| source.context.requests).min().is_some_and(|oldest| self.may_have(effect, oldest))
+        };
+        if self.may_have(KEEPS_STATE, 0) {
+            Err(Cause::UnknownState)
+        } else if self.may_have(SETS_TRANSACTION, self.last_transaction) {
+            Err(Cause::Setting)
+        } else if changed_under(SETS_PREPARE_VARIABLE, |_| true)
+            || changed_under(SETS_TIME_ZONE, |source| source.has_time_literal)
+        {
+            Err(Cause::PreparedStatement)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn may_have(&self, effect: u16, after_request: u64) -> bool {
+        self.programs.effects(&self.history.after(after_request)) & effect != 0
+    }
+
+    /// Adds what the request runs by `EXECUTE`.
+    pub(super) fn resolve(&self, effects: &mut Effects) {
+        let (list, unknown) = (std::mem::take(&mut effects.list), Inner::unknown());
+        let mut prepared = BTreeMap::new();
+        for effect in &list {
+            match effect {
+                Effect::Prepare { name, inner, .. } => drop(prepared.insert(name, &**inner)),
+                Effect::Execute(name) => {
+                    effects.include(prepared.get(name).copied().or_else(|| self.statements.named(name)).unwrap_or(&unknown));
+                }
+                _ => {}
+            }
+        }
+        effects.list = list;
+    }
+
+    /// Fails for a statement that could get a wrong answer.
     pub(super) fn check(&self, effects: &Effects) -> Result<(), Cause> {
-        if effects.reads & self.lost == 0 { Ok(()) } else { Err(Cause::PreviousResult) }
+        let is_safe = self.lost == 0 || (effects.reads | self.programs.effects(&effects.names)) & self.lost == 0;
+        if is_safe { Ok(()) } else { Err(Cause::PreviousResult) }
     }
 
     /// The proxy runs its own statements in the session.
-    pub(super) fn lose_previous_result(&mut self) {
-        self.lost |= ROW_COUNT | FOUND_ROWS | if self.has_warnings { WARNINGS } else { 0 };
+    pub(super) fn lose_previous_result(&mut self, has_warnings: bool) {
+        self.lost |= ROW_COUNT | FOUND_ROWS | if has_warnings || self.has_warnings { WARNINGS } else { 0 };
     }
 
     /// The session continues on a connection with fresh counters.
     pub(super) fn moved(&mut self) {
         self.counted = [(PREPARES, self.statements.named_count() as u64)].into();
         // No statement clears this, because the proxy cannot tell which sequences it advances.
-        self.lost |= if self.is_mariadb { SEQUENCE_VALUE } else { 0 };
+        self.lost |= if self.is_mariadb && self.may_have(USES_SEQUENCE, 0) { SEQUENCE_VALUE } else { 0 };
     }
 
     pub(super) fn transaction_began(&mut self) {
         self.resources.remove(&Resource::NextTransaction);
+        self.last_transaction = self.context.requests;
     }
 
     /// `request` is the whole command, where it may be needed again.
     pub(super) fn apply(&mut self, effects: Effects, outcome: Outcome, request: Option<&[u8]>) {
-        self.lost &= !effects.writes;
-        self.has_warnings = outcome.error.is_some() || outcome.warnings > 0;
-        self.reads_results |= effects.reads != 0 || effects.counts_rows;
+        self.note_results(&effects, outcome);
         self.transaction_follows =
             outcome.error.is_none() && effects.list.last() == Some(&Effect::Acquire(Resource::NextTransaction));
         let is_single = effects.statements == 1;
@@ -109,7 +160,9 @@ impl Ledger {
                 // The server is asked for these, which covers the statements that did run.
                 (Effect::Count(_) | Effect::Acquire(Resource::TemporaryTable(..)), _) if effects.is_compound => {}
                 (Effect::Use(_), _) if effects.is_compound => self.context.database = None,
-                (effect @ Effect::Acquire(Resource::TableLocks), _) if effects.is_compound => self.succeeded(effect, None),
+                (effect @ (Effect::Context(..) | Effect::Acquire(_)), _) if effects.is_compound => {
+                    self.may_have_succeeded(effect)
+                }
                 _ if effects.is_compound => {}
                 (Effect::GetLock | Effect::ReleaseLock, None) if is_single && outcome.returned_zero => {}
                 (effect, None) => self.succeeded(effect, request.filter(|_| is_single)),
@@ -123,10 +176,25 @@ impl Ledger {
         }
     }
 
+    fn note_results(&mut self, effects: &Effects, outcome: Outcome) {
+        self.context.requests += 1;
+        self.history.record(&effects.names, self.context.requests);
+        self.has_warnings = outcome.error.is_some() || outcome.warnings > 0;
+        self.reads_results |= effects.reads != 0 || effects.counts_rows;
+        self.lost &= !if outcome.error.is_none() { effects.writes } else { ROW_COUNT };
+        if self.has_warnings || !self.is_mariadb {
+            self.lost &= !WARNINGS;
+        }
+        if effects.changes_rows && outcome.error.is_none() && !effects.is_compound {
+            self.last_transaction = self.context.requests;
+        }
+    }
+
     fn may_have_succeeded(&mut self, effect: Effect) {
         match effect {
             Effect::Release(_) | Effect::ReleaseLock | Effect::ReleaseAllLocks | Effect::Count(_) | Effect::Deallocate(_) => {}
             Effect::Use(_) => self.context.database = None,
+            Effect::Context(name, _) => self.succeeded(Effect::Context(name, None), None),
             effect => self.succeeded(effect, None),
         }
     }
@@ -147,15 +215,19 @@ impl Ledger {
             }
             Effect::Use(database) => self.context.database = Some(database),
             Effect::Assign(name) if self.assigned.len() < ENTRIES_MAX && name.len() <= NAME_MAX => self.assigned.extend([name]),
-            Effect::CharacterSet(value) => self.context.character_set = value,
-            Effect::SqlMode(value) => self.context.sql_mode = value,
-            Effect::Prepare { name, is_repeatable } if self.statements.named_count() < ENTRIES_MAX && name.len() <= NAME_MAX => {
+            Effect::Context(name, value) => drop(self.context.variables.insert(name, value.unwrap_or(self.context.requests))),
+            Effect::Prepare { name, is_repeatable, inner }
+                if self.statements.named_count() < ENTRIES_MAX && name.len() <= NAME_MAX =>
+            {
                 *self.counted.entry(PREPARES).or_default() += 1;
-                self.statements.prepare_named(name, request.filter(|_| is_repeatable), &self.context);
+                self.statements.prepare_named(name, request.filter(|_| is_repeatable), *inner, &self.context);
             }
-            Effect::Deallocate(name) => self.statements.deallocate(&name),
+            Effect::Deallocate(name) => {
+                *self.counted.entry(DEALLOCATIONS).or_default() += 1;
+                self.statements.deallocate(&name);
+            }
             Effect::Assign(_) | Effect::Prepare { .. } => self.unmovable = Some(Cause::UnknownState),
-            Effect::Rename | Effect::Kill { .. } => {}
+            Effect::Rename | Effect::Execute(_) | Effect::Kill { .. } => {}
         }
     }
 
@@ -196,6 +268,8 @@ mod tests {
             ("CREATE TEMPORARY TABLE t (a int)|USE other|DROP TABLE t", Cause::TemporaryTable),
             ("CREATE TEMPORARY TABLE t (a int)|ALTER TABLE t RENAME u|DROP TABLE IF EXISTS t", Cause::TemporaryTable),
             ("CREATE TEMPORARY TABLE t (a int)|CREATE PROCEDURE p() BEGIN DO 1; DROP TABLE t; END", Cause::TemporaryTable),
+            ("SET sql_mode = @m|PREPARE s FROM 'DO 1'|SET sql_mode = @m", Cause::PreparedStatement),
+            ("PREPARE s FROM 'DO 1'|SET ROLE admin", Cause::PreparedStatement),
             ("HANDLER t OPEN AS h", Cause::Cursor),
             ("SET @a = IF(1, 2, 3), @@session.timestamp = 1", Cause::Setting),
             ("SET @@transaction_isolation = 'SERIALIZABLE'", Cause::Setting),
@@ -226,7 +300,8 @@ mod tests {
     #[test]
     fn a_result_that_the_proxy_has_overwritten_is_not_served() {
         let mut ledger = after("UPDATE t SET a = 1");
-        ledger.lose_previous_result();
+        ledger.lose_previous_result(false);
+        ledger.programs = Programs::Listed(Default::default());
         let is_served = |sql: &str| ledger.check(&Effects::of(sql.as_bytes(), true)).is_ok();
         assert!(!is_served("SELECT ROW_COUNT()") && !is_served("DO 1; SELECT FOUND_ROWS()"));
         assert!(is_served("SHOW WARNINGS") && is_served("DELETE FROM t; SELECT ROW_COUNT()"));

@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 use super::connection::{Connection, Row, quote, text};
-use super::ledger::Ledger;
+use super::ledger::{DEALLOCATIONS, Ledger, PREPARES};
 use super::statements::Statements;
 use super::variables::{self, Assignment};
 use super::wire::command::COM_INIT_DB;
 use super::{Mysql, MysqlTracker};
-use crate::error::{Cause, Error, Result};
+use crate::error::{Cause, Error, Result, malformed};
 
 /// Reading from a table makes MariaDB clear the warnings of the restore.
-const IDENTITY: &str = "SELECT CAST(CURRENT_USER() AS BINARY), CAST(CURRENT_ROLE() AS BINARY), CAST(DATABASE() AS BINARY) \
-    FROM (SELECT 1) one LIMIT 1";
+const IDENTITY: &str = "SELECT CAST(CURRENT_USER() AS BINARY), CAST(CURRENT_ROLE() AS BINARY), CAST(DATABASE() AS BINARY), \
+    CAST(@@collation_database AS BINARY) FROM (SELECT 1) one LIMIT 1";
 /// The variable is privileged, global or read-only. It differed from the global value because that has changed since the login.
 const NOT_SETTABLE: [u16; 4] = [1227, 1229, 1238, 1621];
 
@@ -29,6 +29,8 @@ struct Identity {
     account: String,
     role: String,
     database: String,
+    /// `LOAD DATA` reads files in this collation's character set.
+    database_collation: String,
 }
 
 impl Identity {
@@ -38,10 +40,10 @@ impl Identity {
         if response.in_transaction {
             return Err(Error::Unmovable(Cause::Transaction));
         }
-        let Some([account, role, database]) = response.rows.first().map(Vec::as_slice) else {
-            return Err(Cause::Protocol.into());
-        };
-        Ok(Self { account: text(account)?.to_owned(), role: text(role)?.to_owned(), database: text(database)?.to_owned() })
+        let values = response.rows.iter().flatten().map(|value| text(value).map(str::to_owned));
+        let [account, role, database, database_collation]: [String; 4] =
+            values.collect::<Result<Vec<_>, _>>()?.try_into().map_err(malformed)?;
+        Ok(Self { account, role, database, database_collation })
     }
 }
 
@@ -67,7 +69,7 @@ impl Mysql {
         }
         let user_variables = variables::read(connection, names).await?;
         // Only this finds the locks of stored programs without privileges. A session that had one must not continue.
-        if connection.number("SELECT CAST(RELEASE_ALL_LOCKS() AS BINARY) LIMIT 1").await? != Some(0) {
+        if connection.number("SELECT CAST(RELEASE_ALL_LOCKS() AS BINARY) FROM (SELECT 1) one LIMIT 1").await? != Some(0) {
             return Err(Error::Close(Cause::Lock));
         }
         Ok(State { identity, system_variables, user_variables })
@@ -77,16 +79,27 @@ impl Mysql {
 /// Finds state that the tracker has not seen being made.
 async fn check_stored_programs(connection: &mut Connection<'_>, ledger: &Ledger) -> Result<()> {
     const CLOCK: &str = "SELECT @@timestamp LIMIT 1";
+    const OPENED_AND_CLOSED: [&str; 2] = ["Com_stmt_prepare", "Com_stmt_close"];
     let clock = connection.query(CLOCK).await?.rows;
     let expected = ledger.expected_counters();
-    let counters = read_counters(connection, &expected.iter().map(|(name, ..)| *name).collect::<Vec<_>>()).await?;
+    let names: Vec<_> = expected.iter().map(|(name, ..)| *name).chain(OPENED_AND_CLOSED).collect();
+    let counters = read_counters(connection, &names).await?;
+    let counter = |name: &str| -> Option<u64> {
+        text(counters.iter().find(|row| row.first() == Some(&Some(name.into())))?.last()?).ok()?.parse().ok()
+    };
+    let [opened, closed] = OPENED_AND_CLOSED.map(counter);
+    let open = opened.zip(closed).and_then(|(opened, closed)| opened.checked_sub(closed));
+    let has_no_named = ledger.statements.named_count() == 0 && open == Some(ledger.statements.sources().count() as u64);
     for (name, count, cause) in expected {
-        if !counters.contains(&vec![Some(name.into()), Some(count.to_string().into())]) {
+        if counter(name) != Some(count) && !(has_no_named && [PREPARES, DEALLOCATIONS].contains(&name)) {
             return Err(Error::Unmovable(cause));
         }
     }
+    // On MariaDB, `id IS NULL` finds the inserted row only once, and nothing tells whether that has happened.
+    let auto_is_null = if connection.is_mariadb { "OR (@@sql_auto_is_null AND @@last_insert_id > 0)" } else { "" };
+    let is_pending = connection.number(&format!("SELECT @@insert_id > 0 {auto_is_null} LIMIT 1")).await? != Some(0);
     // The clock stands still after `SET timestamp`.
-    if connection.query(CLOCK).await?.rows == clock { Err(Error::Unmovable(Cause::Setting)) } else { Ok(()) }
+    if is_pending || connection.query(CLOCK).await?.rows == clock { Err(Error::Unmovable(Cause::Setting)) } else { Ok(()) }
 }
 
 async fn read_counters(connection: &mut Connection<'_>, names: &[&str]) -> Result<Vec<Row>> {
@@ -124,7 +137,17 @@ impl State {
         let mut database = database.into_bytes();
         prepare_again(connection, &mut tracker.ledger.statements, &mut database).await?;
         change_database(connection, &mut database, self.identity.database.as_bytes()).await?;
-        if Identity::read(connection).await? != self.identity {
+        // Preparing can run functions, and those can assign variables.
+        let names = self.user_variables.iter().map(|(name, _)| name.clone()).collect();
+        if variables::read(connection, names).await? != self.user_variables {
+            return Err(Cause::Setting.into());
+        }
+        let mut identity = Identity::read(connection).await?;
+        if identity.database_collation != self.identity.database_collation {
+            connection.query(&format!("SET SESSION collation_database = {}", quote(&self.identity.database_collation))).await?;
+            identity = Identity::read(connection).await?;
+        }
+        if identity != self.identity {
             return Err(Error::Login("the account, role or database differs on the new primary".to_owned()));
         }
         tracker.ledger.moved();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::effects::Effects;
+use super::effects::{Effects, Inner};
 use super::wire::command::{COM_STMT_BULK_EXECUTE, COM_STMT_EXECUTE};
 use crate::error::Cause;
 use crate::tracker::STATE_MAX;
@@ -15,14 +15,17 @@ const LAST_PREPARED: u32 = u32::MAX;
 pub(super) struct Context {
     /// Empty if there is none, and `None` if it is unknown.
     pub(super) database: Option<Vec<u8>>,
-    pub(super) character_set: u64,
-    pub(super) sql_mode: u64,
+    /// Identifies the last assignment to each variable that matters.
+    pub(super) variables: BTreeMap<&'static str, u64>,
+    /// How many requests the session has run.
+    pub(super) requests: u64,
 }
 
 /// How to prepare a statement again.
 pub(super) struct Source {
     pub(super) request: Vec<u8>,
     pub(super) context: Context,
+    pub(super) has_time_literal: bool,
 }
 
 #[derive(Default)]
@@ -43,7 +46,7 @@ pub(super) struct Statements {
     /// The server's `max_prepared_stmt_count` bounds their number.
     by_id: BTreeMap<u32, Statement>,
     /// Those of the SQL statement `PREPARE`.
-    by_name: BTreeMap<Vec<u8>, Option<Source>>,
+    by_name: BTreeMap<Vec<u8>, (Option<Source>, Inner)>,
     last_id: u32,
     pub(super) last_prepared: Option<u32>,
     /// The total size of the sources.
@@ -65,7 +68,7 @@ impl Statements {
         effects: Effects,
         context: &Context,
     ) -> u32 {
-        let source = self.keep(request, context);
+        let source = self.keep(request, context, effects.has_time_literal);
         loop {
             self.last_id = self.last_id % (LAST_PREPARED / 2) + 1;
             if !self.by_id.contains_key(&self.last_id) {
@@ -79,16 +82,20 @@ impl Statements {
         *self.last_prepared.insert(self.last_id)
     }
 
-    pub(super) fn prepare_named(&mut self, name: Vec<u8>, request: Option<&[u8]>, context: &Context) {
+    pub(super) fn prepare_named(&mut self, name: Vec<u8>, request: Option<&[u8]>, inner: Inner, context: &Context) {
         self.deallocate(&name);
-        let source = self.keep(request, context);
-        self.by_name.insert(name, source);
+        let source = self.keep(request, context, inner.has_time_literal);
+        self.by_name.insert(name, (source, inner));
     }
 
-    fn keep(&mut self, request: Option<&[u8]>, context: &Context) -> Option<Source> {
+    fn keep(&mut self, request: Option<&[u8]>, context: &Context, has_time_literal: bool) -> Option<Source> {
         let request = request.filter(|request| self.bytes + request.len() <= STATE_MAX && context.database.is_some())?;
         self.bytes += request.len();
-        Some(Source { request: request.to_vec(), context: context.clone() })
+        Some(Source { request: request.to_vec(), context: context.clone(), has_time_literal })
+    }
+
+    pub(super) fn named(&self, name: &[u8]) -> Option<&Inner> {
+        self.by_name.get(name).map(|(_, inner)| inner)
     }
 
     pub(super) fn named_count(&self) -> usize {
@@ -108,23 +115,24 @@ impl Statements {
     }
 
     pub(super) fn deallocate(&mut self, name: &[u8]) {
-        self.bytes -= self.by_name.remove(name).flatten().map_or(0, |source| source.request.len());
+        self.bytes -= self.by_name.remove(name).and_then(|(source, _)| source).map_or(0, |source| source.request.len());
     }
 
     /// Each statement's ID, unless it has a name instead, and its source if that was kept.
     pub(super) fn sources(&self) -> impl Iterator<Item = (Option<u32>, Option<&Source>)> {
         let numbered = self.by_id.iter().map(|(id, statement)| (Some(*id), statement.source.as_ref()));
-        numbered.chain(self.by_name.values().map(|source| (None, source.as_ref())))
+        numbered.chain(self.by_name.values().map(|(source, _)| (None, source.as_ref())))
     }
 
     pub(super) fn obstacle(&self, now: &Context) -> Option<Cause> {
         if self.by_id.values().any(|statement| statement.has_cursor || statement.has_long_data) {
             return Some(Cause::Cursor);
         }
-        let means_the_same = |then: &Context| (then.character_set, then.sql_mode) == (now.character_set, now.sql_mode);
-        self.sources()
-            .any(|(_, source)| source.is_none_or(|source| !means_the_same(&source.context)))
-            .then_some(Cause::PreparedStatement)
+        let means_the_same = |source: &Source| {
+            let mut relevant = now.variables.iter().filter(|(name, _)| **name != "time_zone" || source.has_time_literal);
+            relevant.all(|(name, value)| source.context.variables.get(name) == Some(value))
+        };
+        self.sources().any(|(_, source)| source.is_none_or(|source| !means_the_same(source))).then_some(Cause::PreparedStatement)
     }
 }
 

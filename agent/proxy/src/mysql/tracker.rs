@@ -24,7 +24,8 @@ const ID: std::ops::Range<usize> = 1..5;
 
 /// A further statement with effects, in a query that is too long for the lexer.
 static FURTHER_STATEMENT: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(r"(?i-u);\s*(?:/\*|--\s|#|(?:lock|flush|backup|handler|prepare|use|set|rename|alter)\s)").expect("a valid pattern")
+    Regex::new(r"(?i-u);\s*(?:/\*|--\s|#|(?:lock|flush|backup|handler|prepare|execute|call|use|set|rename|alter)\s)")
+        .expect("a valid pattern")
 });
 
 /// See the module's documentation.
@@ -152,6 +153,8 @@ impl MysqlTracker {
         match code {
             COM_QUERY | COM_STMT_PREPARE => {
                 command.effects = Effects::of(body, !self.status.contains(StatusFlags::SERVER_STATUS_NO_BACKSLASH_ESCAPES));
+                command.effects.names.is_incomplete |= !is_whole;
+                self.ledger.resolve(&mut command.effects);
             }
             COM_STMT_EXECUTE
             | COM_STMT_BULK_EXECUTE

@@ -28,7 +28,7 @@ const ALWAYS: &[&str] = &[
     "tx_isolation",
     "tx_read_only",
 ];
-/// These follow the current database or the server's progress.
+/// These move with the current database, or follow the server's progress.
 const NEVER: &[&str] = &["character_set_database", "collation_database", "gtid_executed", "gtid_owned", "gtid_purged"];
 const USER_VARIABLES_MAX: usize = 1000;
 
@@ -129,7 +129,8 @@ pub(super) async fn read(connection: &mut Connection<'_>, names: Vec<String>) ->
     let mut assignments = Vec::new();
     for ((name, values), column) in names.into_iter().zip(row.chunks(3)).zip(response.columns.iter().step_by(3)) {
         let value = match &values[1] {
-            None => Some("NULL".to_owned()),
+            None if name.starts_with("@@") => Some("NULL".to_owned()),
+            None => null_literal(*column, text(&values[2])?),
             Some(value) if name.starts_with("@@") => system_literal(column.0, value),
             Some(value) => user_literal(*column, value, text(&values[2])?),
         };
@@ -155,6 +156,18 @@ fn user_literal((kind, flags): (ColumnType, ColumnFlags), value: &[u8], collatio
         ColumnType::MYSQL_TYPE_LONGLONG if flags.contains(ColumnFlags::UNSIGNED_FLAG) => format!("CAST({number} AS UNSIGNED)"),
         _ => number.to_owned(),
     })
+}
+
+/// A variable that is NULL still has a type.
+fn null_literal((kind, flags): (ColumnType, ColumnFlags), collation: &str) -> Option<String> {
+    let numeric = match kind {
+        ColumnType::MYSQL_TYPE_DOUBLE => "DOUBLE",
+        ColumnType::MYSQL_TYPE_NEWDECIMAL => "DECIMAL",
+        _ if kind.is_numeric_type() && flags.contains(ColumnFlags::UNSIGNED_FLAG) => "UNSIGNED",
+        _ if kind.is_numeric_type() => "SIGNED",
+        _ => return Some(format!("IF(0, {}, NULL)", user_literal((kind, flags), &[], collation)?)),
+    };
+    Some(format!("CAST(NULL AS {numeric})"))
 }
 
 /// Text that needs no quotes.

@@ -1,4 +1,7 @@
 //! The proxy's own requests in a client's session, sent in one round trip.
+//!
+//! Other users can create operators, functions and types on the session's `search_path`. A query therefore either follows
+//! [`Batch::pin_search_path`], or qualifies every name, operators included.
 
 use std::hash::{DefaultHasher, Hasher as _};
 
@@ -17,14 +20,18 @@ use crate::tracker::STATE_MAX;
 pub(super) const OWN_STATEMENT: &str = "regent_proxy";
 /// In the binary format, `text` and `bytea` are their plain bytes whatever the session's settings.
 const BINARY: i16 = 1;
+pub(super) const TRUE: &[u8] = &[1];
 
 pub(super) type Row = Vec<Option<Vec<u8>>>;
 
-pub(super) struct Batch(BytesMut);
+pub(super) struct Batch {
+    requests: BytesMut,
+    rolls_back: bool,
+}
 
 #[derive(Default)]
 pub(super) struct Replies {
-    /// The rows of each query.
+    /// The rows of each `SELECT`.
     pub(super) results: Vec<Vec<Row>>,
     /// A hash of the replies to [`Batch::describe`].
     pub(super) descriptions: u64,
@@ -32,13 +39,28 @@ pub(super) struct Replies {
 
 impl Batch {
     pub(super) fn new() -> Self {
-        let mut batch = Self(BytesMut::new());
+        let mut batch = Self { requests: BytesMut::new(), rolls_back: false };
         batch.close_own();
         batch
     }
 
+    /// Runs in a transaction that is rolled back. Prepared statements outlast that.
+    pub(super) fn read_only() -> Result<Self, Cause> {
+        let mut batch = Self { rolls_back: true, ..Self::new() };
+        batch.command("BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY")?;
+        Ok(batch)
+    }
+
+    pub(super) fn pin_search_path(&mut self) -> Result<(), Cause> {
+        self.command("SET LOCAL search_path = pg_catalog, pg_temp")
+    }
+
+    pub(super) fn command(&mut self, sql: &str) -> Result<(), Cause> {
+        self.query(sql, &[])
+    }
+
     fn close_own(&mut self) {
-        frontend::close(b'S', OWN_STATEMENT, &mut self.0).expect("the name has no NUL");
+        frontend::close(b'S', OWN_STATEMENT, &mut self.requests).expect("the name has no NUL");
     }
 
     /// The extended protocol rejects text with more than one statement.
@@ -48,8 +70,8 @@ impl Batch {
             output.extend_from_slice(value);
             Ok(IsNull::No)
         };
-        frontend::bind("", OWN_STATEMENT, None, values, write, Some(BINARY), &mut self.0).map_err(malformed)?;
-        frontend::execute("", 0, &mut self.0).map_err(malformed)?;
+        frontend::bind("", OWN_STATEMENT, None, values, write, Some(BINARY), &mut self.requests).map_err(malformed)?;
+        frontend::execute("", 0, &mut self.requests).map_err(malformed)?;
         self.close_own();
         Ok(())
     }
@@ -57,15 +79,15 @@ impl Batch {
     pub(super) fn prepare(&mut self, name: &[u8], sql: &[u8], types: &[u32]) {
         let (count, types): (_, Vec<_>) =
             ((types.len() as u16).to_be_bytes(), types.iter().flat_map(|oid| oid.to_be_bytes()).collect());
-        wire::write(request::PARSE, &[name, b"\0", sql, b"\0", &count, &types], &mut self.0);
+        wire::write(request::PARSE, &[name, b"\0", sql, b"\0", &count, &types], &mut self.requests);
     }
 
     pub(super) fn describe(&mut self, name: &[u8]) {
-        wire::write(request::DESCRIBE, &[b"S", name, b"\0"], &mut self.0);
+        wire::write(request::DESCRIBE, &[b"S", name, b"\0"], &mut self.requests);
     }
 
     pub(super) fn push(&mut self, message: &[u8]) {
-        self.0.extend_from_slice(message);
+        self.requests.extend_from_slice(message);
     }
 
     /// Leaves the session idle, even after an error of the server.
@@ -76,10 +98,13 @@ impl Batch {
         to_client: &mut BytesMut,
     ) -> Result<Replies> {
         // After an error the server skips to the next `Sync`, so the last `Close` needs its own.
-        frontend::sync(&mut self.0);
+        frontend::sync(&mut self.requests);
         self.close_own();
-        frontend::sync(&mut self.0);
-        server.output.extend_from_slice(&self.0);
+        if self.rolls_back {
+            self.command("ROLLBACK")?;
+        }
+        frontend::sync(&mut self.requests);
+        server.output.extend_from_slice(&self.requests);
         let (mut results, mut rows, mut descriptions) = (Vec::new(), Vec::new(), DefaultHasher::new());
         let (mut syncs, mut room, mut has_begun, mut rejected) = (2, STATE_MAX, false, None);
         while syncs > 0 {
@@ -102,13 +127,17 @@ impl Batch {
                             .map_err(malformed)?,
                     );
                 }
-                Ok(Message::CommandComplete(_)) => results.push(std::mem::take(&mut rows)),
+                Ok(Message::CommandComplete(_)) if frame.body().starts_with(b"SELECT") => results.push(std::mem::take(&mut rows)),
                 Ok(Message::ParameterDescription(_) | Message::RowDescription(_)) => descriptions.write(&frame.0),
-                Ok(Message::ReadyForQuery(ready)) if ready.status() == b'I' => syncs -= 1,
-                Ok(Message::ParseComplete | Message::BindComplete | Message::NoData) => {}
+                Ok(Message::ReadyForQuery(ready)) if ready.status() == b'I' || self.rolls_back && syncs > 1 => syncs -= 1,
+                Ok(Message::ParseComplete | Message::BindComplete | Message::NoData | Message::CommandComplete(_)) => {}
                 Ok(_) => return Err(Cause::UnknownState.into()),
             }
         }
         rejected.map_or_else(|| Ok(Replies { results, descriptions: descriptions.finish() }), Err)
     }
+}
+
+pub(super) fn columns<T, const N: usize>(row: Vec<T>) -> Result<[T; N], Cause> {
+    row.try_into().map_err(malformed)
 }

@@ -1,121 +1,234 @@
-//! Finds the names of custom settings, such as `app.tenant`, which the server cannot list.
+//! Searches SQL for the session state that the server does not report.
 //!
-//! The search does not parse SQL, so it also sees into `DO` blocks and dynamic statements. A name too many is harmless, because
-//! the values come from the server.
+//! The search ignores quoting, so it sees into function bodies and works in any encoding. It stops at each keyword that can
+//! reach a setting. Unless a known form follows, it assumes the worst. A name too many is harmless.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use regex::bytes::Regex;
 
-const NAMES_MAX: usize = 512;
-const NAME_LENGTH_MAX: usize = 255;
+use super::custom_settings::{Access, Names, is_name_byte};
+use super::parse_context;
 
-/// `~` stands for white space and comments.
-fn pattern(text: &str) -> Regex {
-    let text = text.replace('~', r"(?:\s|/\*(?:[^*]|\*+[^*/])*\*+/|--[^\n]*\n)*").replace("WORD", r#"[\w$"\x80-\xff]+"#);
+/// How far the search looks behind a keyword. This keeps its time linear, and fits the overlap of a long statement's pieces.
+const LOOKAHEAD: usize = 1000;
+
+/// `~` stands for white space and comments that are not nested.
+pub(super) fn pattern(text: &str) -> Regex {
+    let text =
+        text.replace('~', r"(?:\s|/\*(?:[^*/]|/[^*/]|\*+[^*/])*\*+/|--[^\n\r]*[\n\r])*").replace("WORD", r"[\w$\x80-\xff]+");
     Regex::new(&format!("(?isx-u){text}")).expect("the patterns are tested")
 }
 
-static MENTION: LazyLock<Regex> = LazyLock::new(|| {
+static KEYWORD: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
-        r#"\bset\b ~ (?:(?:session|local)\b ~)? (?<set>WORD (?:\s*\.\s* WORD)+) ~ (?:=|\bto\b|\bfrom\b)
-         | \bcurrent_setting"? ~ \( ~ '+ (?<read>WORD (?:\. WORD)+) '
-         | (?<call>\bset_config"? ~ \()
-         | (?<dynamic>(?:\bexecute|\b(?:format|concat)\s*\(|=|\bdefault) [\s(]* (?:e?'|\$\w*\$) \s* set \s+ (?:session\s+)? [\w."]* (?:%|(?:'|\$\w*\$)\s*\|\||\.'\s*,))
-         | (?<obscure>\bset\b ~ (?:session\b ~)? (?:(?:WORD\.)* u&" | WORD \s* (?:\.\s*(?:/\*|--) | /\*[^*]*\*/\s*\.) | /\*[^*]*/\*))
-         | \b(?:lastval|currval) \s* \("#,
+        r#"\bu&"
+         | \b(?:set|reset|show|set_config|current_setting|execute|prepare|do|lastval|currval|setseed|pg_settings|query_to_xml\w*|ts_stat|ts_rewrite)\b"#,
     )
 });
-/// The first argument of `set_config`, if it is a literal or a parameter.
+/// A first argument that is a literal or a parameter.
 static ARGUMENT: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
-        r"\A ~ (?:cast\s*)? [\s(]* (?:(?:e?'+|\$\w*\$) (?<name>WORD (?:\. WORD)*) (?:'+|\$\w*\$) | \$(?<parameter>\d{1,4})) (?:\s*(?:::|as\s)[\w\s]+|[\s)])* ~ ,",
+        r#"\A "? ~ \( ~ (?:NAME | (?:cast\s*)? \(\s* NAME \s*\) CAST) ~ [,)]"#
+            .replace("NAME", r"(?:(?:e?'+|\$\w*\$) (WORD (?:\. WORD)*) (?:'+|\$\w*\$) | \$(\d{1,4})) CAST")
+            .replace("CAST", r"(?:\s*(?:::|as\s)\s*(?:text|varchar|character\svarying))?")
+            .as_str(),
     )
 });
+/// The fixed start of a first argument that is computed.
+static PREFIX: LazyLock<Regex> = LazyLock::new(|| pattern(r#"\A "? [\s(]+ (?:(?:format|concat)\s*\(\s*)? '+ (WORD\.)"#));
 /// The arguments of a `set_config` whose effect ends with the transaction.
 static LOCAL: LazyLock<Regex> = LazyLock::new(|| {
-    pattern(r"\A (?:[^()']|'[^']*'|\((?:[^()']|'[^']*'|\([^()]*\))*\))* , \s* (?:is_local\s*=>\s*)? true \s* \)")
+    pattern(r"\A \s*\( (?:[^()']|'[^']*'|\((?:[^()']|'[^']*'|\([^()]*\))*\))* , \s* (?:is_local\s*=>\s*)? true \s* \)")
 });
+/// What follows an `EXECUTE` that cannot become a `SET`: one statement with a fixed verb, and only quoted text inserted.
+static FIXED_STATEMENT: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        &r"\A \s* (?: VERB (?:[^';\\]|'')* ' (?:\s*\|\|\s* (?:'(?:[^';\\]|'')*' | quote_(?:ident|literal|nullable)\([\w.\s:]*\)))*
+                    | format\s*\(\s* VERB (?:[^';\\%]|''|%(?:\d+\$)?[IL%])* ' \s* , (?:[^()';]|'[^'\\]*'|\([^()]*\))* \) )
+           \s* (?:;|(?:into|using|loop)\b)"
+            .replace("VERB", r"'\s*(?:select|insert|update|delete|merge|with|truncate|create|alter|drop|refresh|analyze|lock)\s"),
+    )
+});
+/// What follows `DO` in a block that has no escapes.
+static PLAIN_BLOCK: LazyLock<Regex> = LazyLock::new(|| pattern(r"\A ~ (?:language\s+plpgsql ~)? \$"));
+static BLOCK: LazyLock<Regex> = LazyLock::new(|| pattern(r"\A ~ (?:language\b|\$|e?'|u&|/\*)"));
+static OTHER_LANGUAGE: LazyLock<Regex> = LazyLock::new(|| pattern(r#"\blanguage ~ ["']? pl(?:[^p]|p[^g])"#));
+static DEFINITION: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b(?:create|replace) ~ (?:function|procedure)\b"));
+/// A handler for the error of `currval` without a value.
+static CATCHES: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"\b(?:when|or) ~ (?:others|object_not_in_prerequisite_state|sqlstate ~ '+55000)\b"));
+/// The last statement has just given a sequence a value.
+static ADVANCED: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b(?:insert\s+into|nextval)\b [^;]* (?:;[^;]*)? \z"));
+static UPDATES: LazyLock<Regex> = LazyLock::new(|| pattern(r#"\bupdate ~ [\w."]* \z"#));
 static DOTTED: LazyLock<Regex> = LazyLock::new(|| pattern(r"WORD (?:\. WORD)+"));
 
 #[derive(Clone, Default)]
-pub(super) struct Names {
-    pub(super) known: BTreeSet<Vec<u8>>,
-    /// Some name is computed at run time.
-    pub(super) computed: bool,
-    /// There are more names than the proxy keeps.
-    pub(super) overflowed: bool,
-    /// `lastval` or `currval` occurs. One search finds these too, because it runs on every statement.
+pub(super) struct Findings {
+    pub(super) names: Names,
+    /// The numbers of the parameters that hold names.
+    pub(super) parameters: BTreeSet<(u16, Access)>,
+    /// The groups of [`parse_context`] that it assigns.
+    pub(super) changes: u8,
+    pub(super) prepares: bool,
+    pub(super) seeds_random: bool,
     pub(super) reads_sequence: bool,
+    /// It would hide that `currval` has lost its value.
+    pub(super) catches_sequence_error: bool,
+    /// The text has procedural code, in which `EXECUTE` runs a string.
+    pub(super) is_program: bool,
 }
 
-pub(crate) fn is_custom_setting(name: &[u8]) -> bool {
-    let is_word = |part: &[u8]| {
-        part.first().is_some_and(|first| !first.is_ascii_digit())
-            && part.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..))
-    };
-    name.contains(&b'.') && name.split(|byte| *byte == b'.').all(is_word)
-}
-
-impl Names {
-    pub(super) fn add(&mut self, name: &[u8]) {
-        let name: Vec<_> =
-            name.iter().filter(|byte| **byte != b'"' && !byte.is_ascii_whitespace()).map(u8::to_ascii_lowercase).collect();
-        if !is_custom_setting(&name) || self.known.contains(&name) {
-            return;
-        }
-        if self.known.len() < NAMES_MAX && name.len() <= NAME_LENGTH_MAX {
-            self.known.insert(name);
-        } else {
-            self.overflowed = true;
-        }
-    }
-
-    /// Adds whatever looks like a name.
-    pub(super) fn add_all(&mut self, text: &[u8]) {
-        DOTTED.find_iter(text).for_each(|name| self.add(name.as_bytes()));
-    }
-
-    /// Searches a statement, and returns the numbers of the parameters that hold names.
-    pub(super) fn scan_with_parameters(&mut self, sql: &[u8]) -> BTreeSet<u16> {
-        let mut parameters = BTreeSet::new();
-        // Unlike the search for groups, this allocates nothing.
-        if !MENTION.is_match(sql) {
-            return parameters;
-        }
-        for mention in MENTION.captures_iter(sql) {
-            if let Some(name) = mention.name("set").or_else(|| mention.name("read")) {
-                self.add(name.as_bytes());
-            } else if let Some(call) = mention.name("call") {
-                parameters.extend(self.scan_arguments(&sql[call.end()..]));
-            } else if mention.name("dynamic").or_else(|| mention.name("obscure")).is_some() {
-                self.computed = true;
-            } else {
-                self.reads_sequence = true;
+impl Findings {
+    pub(super) fn of(sql: &[u8], is_program: bool) -> Self {
+        let mut found = Self { is_program, ..Self::default() };
+        let (mut executes, mut needs_sequence) = (false, false);
+        for keyword in KEYWORD.find_iter(sql) {
+            let before = &sql[keyword.start().saturating_sub(LOOKAHEAD)..keyword.start()];
+            let rest = &sql[keyword.end()..sql.len().min(keyword.end() + LOOKAHEAD)];
+            match &keyword.as_bytes().to_ascii_lowercase()[..] {
+                b"execute" => executes |= !FIXED_STATEMENT.is_match(rest),
+                b"lastval" | b"currval" => {
+                    found.reads_sequence = true;
+                    needs_sequence |= !ADVANCED.is_match(before);
+                }
+                keyword => found.keyword(keyword, before, rest),
             }
         }
-        parameters
+        found.names.has_hidden_writes |= executes && (found.is_program || DEFINITION.is_match(sql));
+        found.names.has_hidden_writes |= found.is_program && OTHER_LANGUAGE.is_match(sql);
+        found.catches_sequence_error = needs_sequence && CATCHES.is_match(sql);
+        found
     }
 
-    /// Searches text whose parameters the proxy will not see.
-    pub(super) fn scan(&mut self, sql: &[u8]) {
-        self.computed |= !self.scan_with_parameters(sql).is_empty();
+    /// For text whose parameters the proxy will not see.
+    pub(super) fn unbound(mut self) -> Self {
+        std::mem::take(&mut self.parameters).into_iter().for_each(|(_, access)| self.names.add_computed(access, b""));
+        self
     }
 
-    fn scan_arguments(&mut self, arguments: &[u8]) -> Option<u16> {
-        // The limit keeps the time linear in the length of a statement.
-        let arguments = &arguments[..arguments.len().min(4 * NAME_LENGTH_MAX)];
-        let first = ARGUMENT.captures(arguments);
-        if let Some(name) = first.as_ref().and_then(|first| first.name("name")) {
-            self.add(name.as_bytes());
-            return None;
+    pub(super) fn add(&mut self, access: Access, name: &[u8]) {
+        self.names.add(access, name);
+        if access != Access::Read {
+            self.changes |= parse_context::group_of(name);
         }
-        if LOCAL.is_match(arguments) {
-            return None;
+    }
+
+    fn keyword(&mut self, keyword: &[u8], before: &[u8], rest: &[u8]) {
+        let previous = before.iter().rfind(|byte| !matches!(byte, b' ' | b'\t'));
+        let is_first = previous.is_none_or(|byte| !byte.is_ascii_alphanumeric());
+        match keyword {
+            // In `UPDATE users SET role`, that is a column. In `CREATE FUNCTION`, a custom setting can follow.
+            b"set" if follows_a_name(before) => self.names.add(Access::Write, &take_name(&mut &*rest)),
+            b"set" | b"reset" => self.statement(Access::Write, rest),
+            b"show" if is_first || self.is_program => self.statement(Access::Read, rest),
+            // A column is named after its function. But `name.current_setting` can be a call.
+            b"set_config" if !may_have_arguments(rest) => {}
+            b"current_setting" if !may_have_arguments(rest) && previous != Some(&b'.') => {}
+            b"set_config" => self.call(if LOCAL.is_match(rest) { Access::LocalWrite } else { Access::Write }, rest),
+            b"current_setting" => self.call(Access::Read, rest),
+            b"prepare" => self.prepares |= is_first,
+            b"setseed" => self.seeds_random = true,
+            b"do" if is_first && previous != Some(&b'\'') && BLOCK.is_match(rest) => {
+                self.is_program = true;
+                self.names.has_hidden_writes |= !PLAIN_BLOCK.is_match(rest);
+            }
+            b"pg_settings" if UPDATES.is_match(before) => self.changes = u8::MAX,
+            b"do" | b"show" | b"pg_settings" => {}
+            // A name with escapes may be that of any function or setting.
+            b"u&\"" => [Access::LocalWrite, Access::Read].into_iter().for_each(|access| self.names.add_computed(access, b"")),
+            _runs_a_query => self.names.has_hidden_writes = true,
         }
-        self.computed |= first.is_none();
-        str::from_utf8(first?.name("parameter")?.as_bytes()).ok()?.parse().ok()
+    }
+
+    fn call(&mut self, access: Access, rest: &[u8]) {
+        let argument = ARGUMENT.captures(rest);
+        let group = |first: usize| argument.as_ref().and_then(|found| found.get(first).or_else(|| found.get(first + 2)));
+        if let Some(name) = group(1) {
+            self.add(access, name.as_bytes());
+        } else if let Some(number) = group(2).and_then(|number| str::from_utf8(number.as_bytes()).ok()?.parse().ok()) {
+            self.parameters.insert((number, access));
+        } else {
+            self.names
+                .add_computed(access, PREFIX.captures(rest).and_then(|found| found.get(1)).map_or(&[], |start| start.as_bytes()));
+        }
+    }
+
+    /// `text` follows `SET`, `RESET` or `SHOW`.
+    fn statement(&mut self, mut access: Access, text: &[u8]) {
+        let mut rest = text;
+        let mut name = take_name(&mut rest);
+        while matches!(&name[..], b"local" | b"session") {
+            access = if name == b"local" && access == Access::Write { Access::LocalWrite } else { access };
+            name = take_name(&mut rest);
+        }
+        self.add(access, &name);
+        self.seeds_random |= name == b"seed" && access != Access::Read;
+        let is_cut = rest.is_empty() && text.len() == LOOKAHEAD;
+        let is_continued =
+            matches!(rest, [b'%', ..]) || rest.strip_prefix(b"'").is_some_and(|rest| rest.trim_ascii_start().starts_with(b"||"));
+        if access == Access::Read && (is_cut || is_continued) || self.is_program && is_continued && name.contains(&b'.') {
+            self.names.add_computed(access, &name);
+        }
+        self.names.has_hidden_writes |= is_cut;
+    }
+}
+
+/// Whatever looks like the name of a custom setting.
+pub(super) fn dotted_names(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    DOTTED.find_iter(text).map(|name| name.as_bytes())
+}
+
+fn may_have_arguments(text: &[u8]) -> bool {
+    let mut rest = text.strip_prefix(b"\"").unwrap_or(text);
+    skip_space(&mut rest);
+    // A quote may end one piece of a dynamic statement.
+    rest.first().map_or(text.len() == LOOKAHEAD, |next| matches!(next, b'(' | b'\''))
+}
+
+/// Whether no statement can begin after `before`.
+fn follows_a_name(before: &[u8]) -> bool {
+    let line = before.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
+    let word = line.strip_suffix(b"\"").unwrap_or(line).rsplit(|byte| !is_name_byte(byte)).next().unwrap_or_default();
+    let begins = ["", "begin", "then", "else", "loop"].iter().any(|keyword| word.eq_ignore_ascii_case(keyword.as_bytes()));
+    let may_be_comment = line.len() > LOOKAHEAD / 2 || line.windows(2).any(|pair| pair == b"--");
+    !begins && !may_be_comment && !word.contains(&b'$')
+}
+
+/// Takes identifiers that are joined by dots, and the white space around them.
+fn take_name(rest: &mut &[u8]) -> Vec<u8> {
+    let mut name = Vec::new();
+    loop {
+        skip_space(rest);
+        let is_quoted = skip(rest, b"\"");
+        let length = rest.iter().take_while(|byte| is_name_byte(byte) || is_quoted && **byte == b'.').count();
+        name.extend(rest.split_off(..length).unwrap_or_default().to_ascii_lowercase());
+        if is_quoted {
+            skip(rest, b"\"");
+        }
+        skip_space(rest);
+        if !skip(rest, b".") {
+            return name;
+        }
+        name.push(b'.');
+    }
+}
+
+fn skip(rest: &mut &[u8], start: &[u8]) -> bool {
+    rest.strip_prefix(start).inspect(|after| *rest = after).is_some()
+}
+
+fn skip_space(rest: &mut &[u8]) {
+    let mut depth = 0;
+    loop {
+        (depth, *rest) = match *rest {
+            [b'/', b'*', after @ ..] => (depth + 1, after),
+            [b'*', b'/', after @ ..] if depth > 0 => (depth - 1, after),
+            [first, after @ ..] if depth > 0 || matches!(first, b'\t'..=b'\r' | b' ') => (depth, after),
+            [b'-', b'-', after @ ..] => (0, &after[after.iter().take_while(|byte| !b"\r\n".contains(byte)).count()..]),
+            _ => return,
+        };
     }
 }
 
@@ -123,10 +236,27 @@ impl Names {
 mod tests {
     use super::*;
 
+    /// The names in a function's body, and whether it may make other settings.
     fn scan(sql: &str) -> (Vec<String>, bool) {
-        let mut names = Names::default();
-        names.scan(sql.as_bytes());
-        (names.known.into_iter().map(|name| String::from_utf8(name).unwrap()).collect(), names.computed)
+        let names = Findings::of(sql.as_bytes(), true).unbound().names;
+        let has_others = !matches!(names.check(&[]), Ok(None));
+        (names.known.into_iter().map(|name| String::from_utf8(name).unwrap()).collect(), has_others)
+    }
+
+    #[test]
+    fn a_declared_name_vouches_only_for_its_prefix() {
+        for setter in ["set_config('app.' || key, value, false)", "set_config(key, value, false)", "EXECUTE statement"] {
+            let names = Findings::of(format!("{setter}; current_setting('app.' || key)").as_bytes(), true).names;
+            assert!(names.check(&["app.tenant".to_owned()]).is_ok(), "{setter}");
+            assert!(names.check(&["audit.user".to_owned()]).is_err(), "{setter}");
+        }
+    }
+
+    #[test]
+    fn a_column_is_not_taken_for_a_setting() {
+        let changes = |sql: &str| Findings::of(sql.as_bytes(), false).changes != 0;
+        assert!(!changes("UPDATE \"users\"\nSET role = 1"));
+        assert!(changes("-- update users\nSET role = a") && changes("DO $$BEGIN SET ROLE a; END$$"));
     }
 
     #[test]
@@ -140,8 +270,10 @@ mod tests {
             "DO 'BEGIN PERFORM set_config(''app.tenant'', ''1'', false); END'",
             "EXECUTE format('SET app.tenant = %L', id)",
             "SELECT current_setting('app.tenant')",
+            "SELECT set_config('app.tenant', 'a', false) AS set_config;",
         ] {
-            assert_eq!(scan(sql), (vec!["app.tenant".to_owned()], false), "{sql}");
+            let names = Findings::of(sql.as_bytes(), true).names;
+            assert!(scan(sql).0 == ["app.tenant"] && names.check(&[]).is_ok(), "{sql}");
         }
     }
 
@@ -153,6 +285,9 @@ mod tests {
             "PREPARE p AS SELECT set_config($1, $2, false)",
             "EXECUTE format('SET %I = %L', key, value)",
             "EXECUTE 'SET app.' || key || ' = 1'",
+            "SELECT set_config('app.' || key, lower(value), true)",
+            "EXECUTE 'UPDATE t SET ' || assignments;",
+            "EXECUTE format('SELECT 1; SET %I = 1', name);",
             "SET U&\"app.t\\0065nant\" = 1",
         ] {
             assert!(scan(sql).1, "{sql}");
@@ -164,9 +299,9 @@ mod tests {
         for sql in [
             "UPDATE t SET a = t.b",
             "SELECT set_config('search_path', '', false)",
-            "SELECT set_config('app.' || key, lower(value), true)",
-            "EXECUTE 'UPDATE t SET ' || assignments",
-            "EXECUTE format('SET ROLE %I', name)",
+            "UPDATE t SET title = 'Set 20% discount'",
+            "EXECUTE format('INSERT INTO %I SELECT ($1).*', TG_TABLE_NAME || '_log') USING NEW;",
+            "EXECUTE 'DELETE FROM ' || quote_ident(name);",
         ] {
             assert_eq!(scan(sql), (vec![], false), "{sql}");
         }

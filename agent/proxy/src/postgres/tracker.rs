@@ -3,23 +3,22 @@
 //! The server answers each `Query`, `FunctionCall` and `Sync` with one `ReadyForQuery`. The session is at a boundary when all
 //! have been answered. Counting one too many only keeps a session from moving.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use bytes::{Buf as _, BytesMut};
+use bytes::BytesMut;
 use postgres_protocol::message::backend as reply;
 
-use super::custom_settings::Names;
+use super::custom_settings::{Access, Readable};
+use super::ledger::Ledger;
+use super::parse_context::group_of;
+use super::scan::{Findings, dotted_names};
 use super::startup::Startup;
-use super::wire::{HEADER, Parameters, header, request, split_string};
+use super::wire::{HEADER, NOT_YET_DEFINED, Parameters, error_field, header, request, split_string, sqlstate};
 use crate::error::Cause;
 use crate::tracker::{Gate, HEAD_MAX, Phase, Tracker, Window, pass};
 
 /// A longer unnamed statement is forgotten once it has been bound. Drivers parse it again for each use.
 const UNNAMED_KEPT_MAX: usize = 8 << 10;
-const NAMING_STATEMENTS_MAX: usize = 256;
 /// The server ignores the rest of a statement's name.
 const NAME_MAX: usize = 63;
-const SET_CONFIG_OID: [u8; 4] = 2078_u32.to_be_bytes();
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -31,6 +30,8 @@ pub struct PostgresTracker {
     unanswered: usize,
     /// Messages of the extended protocol have been sent since the last `Sync`.
     unsynced: bool,
+    /// One of them is an `Execute`.
+    has_executed: bool,
     in_transaction: bool,
     copy: CopyIn,
     /// Overrides the phase for good.
@@ -41,9 +42,9 @@ pub struct PostgresTracker {
     /// The client may believe in an unnamed statement that stayed on the old server.
     lost_unnamed: bool,
     unconfirmed_parses: usize,
-    /// The statements with parameters that name a setting.
-    naming_statements: BTreeMap<Vec<u8>, BTreeSet<u16>>,
-    pub(super) names: Names,
+    /// Part of the running request may be committed even if it fails.
+    may_have_committed: bool,
+    pub(super) ledger: Ledger,
     pub(super) parameters: Parameters,
     pub(super) unmovable: Option<Cause>,
 }
@@ -60,7 +61,7 @@ struct CopyIn {
 impl PostgresTracker {
     pub(super) fn new(startup: &Startup) -> Self {
         let mut tracker = Self { final_phase: startup.is_replication.then_some(Phase::Replication), ..Self::default() };
-        tracker.names.add_all(&startup.packet);
+        dotted_names(&startup.packet).for_each(|name| tracker.ledger.names.add(Access::Write, name));
         tracker
     }
 
@@ -69,18 +70,17 @@ impl PostgresTracker {
         &self.unnamed
     }
 
-    pub(super) fn moved(&mut self) {
-        self.lost_unnamed = self.unnamed.is_empty();
+    pub(super) fn moved(&mut self, has_unnamed: bool, readable: Option<&Readable>) {
+        if !has_unnamed {
+            (self.lost_unnamed, self.unnamed) = (true, Vec::new());
+        }
+        self.ledger.moved(readable);
     }
 
     fn admits(&mut self, tag: u8, body: &[u8], gate: Gate) -> bool {
         let needs_no_reply =
             matches!(tag, request::COPY_DATA | request::COPY_DONE | request::COPY_FAIL | request::FLUSH | request::TERMINATE);
-        let is_follow_up = || {
-            let mut names = Names::default();
-            names.scan(body);
-            names.reads_sequence
-        };
+        let is_follow_up = || Findings::of(body, false).reads_sequence;
         needs_no_reply || self.unsynced || self.copy.active || gate.admits(self.phase(), &mut self.follow_ups, is_follow_up)
     }
 
@@ -108,7 +108,7 @@ impl PostgresTracker {
     }
 
     /// Notes the state that the server cannot be asked for. `message` may be only the start of one.
-    fn inspect_request(&mut self, tag: u8, message: &[u8], is_whole: bool) {
+    fn inspect_request(&mut self, tag: u8, message: &[u8], is_whole: bool) -> Result<(), Cause> {
         let body = &message[HEADER..];
         if !is_whole && matches!(tag, request::QUERY | request::PARSE) {
             self.long_statement = Some(Window::default());
@@ -116,46 +116,58 @@ impl PostgresTracker {
         match tag {
             request::QUERY => {
                 self.unnamed = Vec::new();
-                self.names.scan(body);
+                self.ledger.query(body.strip_suffix(b"\0").unwrap_or(body), is_whole)?;
             }
-            request::PARSE => self.inspect_parse(message, is_whole),
-            request::BIND => self.inspect_bind(body),
+            request::PARSE => self.inspect_parse(message, is_whole)?,
+            request::BIND => self.inspect_bind(body)?,
+            request::DESCRIBE if self.lost_unnamed && body == b"S\0" => return Err(Cause::PreparedStatement),
             request::CLOSE => match body.strip_prefix(b"S") {
                 Some(b"\0") => self.unnamed = Vec::new(),
-                Some(name) => drop(self.naming_statements.remove(statement_name(name).0)),
+                Some(name) => self.ledger.close(statement_name(name).0),
                 None => {}
             },
-            request::FUNCTION_CALL => self.names.computed |= body.starts_with(&SET_CONFIG_OID),
+            request::FUNCTION_CALL => self.ledger.function_call(body)?,
             _ => {}
         }
+        Ok(())
     }
 
-    fn inspect_parse(&mut self, message: &[u8], is_whole: bool) {
-        let (name, sql) = statement_name(&message[HEADER..]);
+    fn inspect_parse(&mut self, message: &[u8], is_whole: bool) -> Result<(), Cause> {
+        let (name, rest) = statement_name(&message[HEADER..]);
         self.unconfirmed_parses += 1;
         if name.is_empty() {
             self.lost_unnamed = false;
             self.unnamed = if is_whole { message.to_vec() } else { Vec::new() };
-            self.naming_statements.remove(name);
         }
-        let parameters = self.names.scan_with_parameters(sql);
-        if !parameters.is_empty() {
-            if self.naming_statements.len() < NAMING_STATEMENTS_MAX {
-                self.naming_statements.entry(name.to_vec()).or_default().extend(parameters);
-            } else {
-                self.names.computed = true;
-            }
-        }
+        self.ledger.parse(name, split_string(rest).0, is_whole)
     }
 
-    fn inspect_bind(&mut self, body: &[u8]) {
+    fn inspect_bind(&mut self, body: &[u8]) -> Result<(), Cause> {
         let (statement, values) = statement_name(split_string(body).1);
+        if statement.is_empty() && self.lost_unnamed {
+            return Err(Cause::PreparedStatement);
+        }
         if statement.is_empty() && self.unnamed.len() > UNNAMED_KEPT_MAX {
             self.unnamed = Vec::new();
         }
-        if let Some(numbers) = self.naming_statements.get(statement) {
-            self.names.computed |= add_bound_names(values, numbers, &mut self.names).is_none();
+        self.ledger.bind(statement, values)
+    }
+
+    /// `Parse` and `Bind` commit nothing, so the client may be told that its request did not run.
+    fn refused(&mut self) {
+        if self.unanswered == 0 && self.reply_left == 0 && !self.has_executed {
+            self.unsynced = false;
         }
+    }
+
+    /// The old server may have had the value. The client gets a retryable error in place of this one, unless something else
+    /// may have been committed: by a later request, an earlier statement, or the procedure that has failed.
+    fn lost_sequence_value(&mut self, error: &[u8]) -> Cause {
+        let is_alone = self.unanswered + usize::from(self.unsynced) == 1 && !self.may_have_committed;
+        if is_alone && (self.in_transaction || error_field(error, b'W').is_empty()) {
+            self.final_phase = Some(Phase::InTransaction);
+        }
+        Cause::PreviousResult
     }
 
     fn inspect_reply(&mut self, tag: u8, body: &[u8]) -> Result<(), Cause> {
@@ -168,9 +180,20 @@ impl PostgresTracker {
                 self.unsynced |= ignored > 0;
                 self.copy.active = true;
             }
+            reply::ERROR_RESPONSE_TAG if self.ledger.has_moved && lacks_sequence_value(body) => {
+                return Err(self.lost_sequence_value(body));
+            }
             reply::ERROR_RESPONSE_TAG => self.copy.active = false,
-            reply::PARAMETER_STATUS_TAG => self.parameters.note(body)?,
-            reply::COMMAND_COMPLETE_TAG if body == b"LOAD\0" => self.unmovable = Some(Cause::Setting),
+            reply::PARAMETER_STATUS_TAG => {
+                self.parameters.note(body)?;
+                self.ledger.context.change(group_of(split_string(body).0));
+            }
+            reply::COMMAND_COMPLETE_TAG => match body {
+                b"LOAD\0" => self.unmovable = Some(Cause::Setting),
+                b"DISCARD ALL\0" | b"DEALLOCATE ALL\0" => self.ledger.context.deallocated_all(),
+                b"COMMIT\0" | b"CALL\0" | b"DO\0" | b"PREPARE TRANSACTION\0" => self.may_have_committed = true,
+                _ => {}
+            },
             _ => {}
         }
         Ok(())
@@ -181,9 +204,10 @@ impl PostgresTracker {
             Some(left) => self.unanswered = left,
             None => self.unmovable = Some(Cause::UnknownState),
         }
-        self.in_transaction = in_transaction;
+        (self.in_transaction, self.may_have_committed) = (in_transaction, false);
         if self.unanswered == 0 && !self.unsynced {
             self.copy = CopyIn::default();
+            self.ledger.context.end_round(in_transaction);
             if std::mem::take(&mut self.unconfirmed_parses) > 0 {
                 self.unnamed = Vec::new();
             }
@@ -200,16 +224,14 @@ impl Tracker for PostgresTracker {
                 if !self.admits(tag, &head[HEADER..], gate) {
                     break;
                 }
-                if self.lost_unnamed && tag == request::BIND && split_string(&head[HEADER..]).1.starts_with(&[0]) {
-                    return Err(Cause::PreparedStatement);
-                }
+                self.inspect_request(tag, head, head.len() == size).inspect_err(|_| self.refused())?;
                 self.count_request(tag)?;
-                self.inspect_request(tag, head, head.len() == size);
+                self.has_executed = self.unsynced && (self.has_executed || tag == request::EXECUTE);
                 self.request_left = size;
             }
             let piece = pass(&mut self.request_left, input, output);
             if let Some(window) = &mut self.long_statement {
-                self.names.scan(window.slide(piece));
+                self.ledger.query(window.slide(piece), false)?;
                 self.long_statement.take_if(|_| self.request_left == 0);
             }
         }
@@ -220,8 +242,13 @@ impl Tracker for PostgresTracker {
         while !input.is_empty() {
             if self.reply_left == 0 {
                 let Some((tag, size)) = header(input)? else { break };
-                let is_read =
-                    matches!(tag, reply::READY_FOR_QUERY_TAG | reply::PARAMETER_STATUS_TAG | reply::COMMAND_COMPLETE_TAG);
+                let is_read = matches!(
+                    tag,
+                    reply::READY_FOR_QUERY_TAG
+                        | reply::PARAMETER_STATUS_TAG
+                        | reply::COMMAND_COMPLETE_TAG
+                        | reply::ERROR_RESPONSE_TAG
+                );
                 let Some(body) = input.get(HEADER..if is_read { size.min(HEAD_MAX) } else { HEADER }) else { break };
                 self.inspect_reply(tag, body)?;
                 self.reply_left = size;
@@ -241,7 +268,7 @@ impl Tracker for PostgresTracker {
     }
 
     fn expects_follow_up(&self) -> bool {
-        self.names.reads_sequence
+        self.ledger.reads_sequence
     }
 }
 
@@ -250,22 +277,8 @@ fn statement_name(bytes: &[u8]) -> (&[u8], &[u8]) {
     (&name[..name.len().min(NAME_MAX)], rest)
 }
 
-/// Reads the parameters of a `Bind`. `None` if they end too early.
-fn add_bound_names(mut bind: &[u8], numbers: &BTreeSet<u16>, names: &mut Names) -> Option<()> {
-    let formats = usize::from(bind.try_get_u16().ok()?);
-    bind.split_off(..2 * formats)?;
-    if bind.try_get_u16().ok()? < *numbers.last()? {
-        return None;
-    }
-    for number in 1..=*numbers.last()? {
-        // NULL has the length -1.
-        let length = usize::try_from(bind.try_get_i32().ok()?).unwrap_or(0);
-        let value = bind.split_off(..length)?;
-        if numbers.contains(&number) {
-            names.add(value);
-        }
-    }
-    Some(())
+fn lacks_sequence_value(error: &[u8]) -> bool {
+    sqlstate(error) == NOT_YET_DEFINED && matches!(error_field(error, b'R'), b"currval_oid" | b"lastval")
 }
 
 #[cfg(test)]

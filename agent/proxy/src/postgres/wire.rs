@@ -14,6 +14,8 @@ pub(super) const HEADER: usize = 5;
 /// The server's own limit.
 const MESSAGE_MAX: usize = 1 << 30;
 const PARAMETERS_MAX: usize = 256;
+/// The SQLSTATE of `currval` and `lastval` without a value.
+pub(super) const NOT_YET_DEFINED: u16 = 55000;
 
 /// The tags of a client's messages.
 pub(super) mod request {
@@ -52,6 +54,15 @@ pub(super) fn split_string(bytes: &[u8]) -> (&[u8], &[u8]) {
     bytes.iter().position(|byte| *byte == 0).map_or((bytes, &[]), |end| (&bytes[..end], &bytes[end + 1..]))
 }
 
+pub(super) fn error_field(body: &[u8], kind: u8) -> &[u8] {
+    body.split(|byte| *byte == 0).find_map(|field| field.strip_prefix(&[kind])).unwrap_or_default()
+}
+
+/// 0 if it is not such a number.
+pub(super) fn sqlstate(body: &[u8]) -> u16 {
+    String::from_utf8_lossy(error_field(body, b'C')).parse().unwrap_or_default()
+}
+
 pub(super) fn write(tag: u8, parts: &[&[u8]], output: &mut BytesMut) {
     output.put_u8(tag);
     output.put_u32(parts.iter().map(|part| part.len() as u32).sum::<u32>() + 4);
@@ -85,7 +96,10 @@ impl Frame {
         match Message::parse(&mut self.0[..].into()).map_err(malformed)?.ok_or(Cause::Protocol)? {
             Message::ErrorResponse(error) => {
                 let field = error.fields().find(|field| Ok(field.type_() == b'M')).map_err(malformed)?.ok_or(Cause::Protocol)?;
-                Err(Error::Rejected { code: 0, message: String::from_utf8_lossy(field.value_bytes()).into_owned() })
+                Err(Error::Rejected {
+                    code: sqlstate(self.body()),
+                    message: String::from_utf8_lossy(field.value_bytes()).into_owned(),
+                })
             }
             message => Ok(message),
         }

@@ -44,6 +44,8 @@ impl<P: Protocol> Session<'_, P> {
         self.hold(state.as_ref().err().copied(), deadline).await?;
         if self.attachment.is_none() {
             Box::pin(self.move_to_primary(&state?, deadline)).await?;
+        } else {
+            Box::pin(self.protocol.resume()).await;
         }
         self.protocol.set_held(false);
         Ok(())
@@ -67,6 +69,7 @@ impl<P: Protocol> Session<'_, P> {
             if !may_pass || !self.has_request_within(NEXT_REQUEST * 4).await? {
                 return Ok(Some(state));
             }
+            Box::pin(self.protocol.resume()).await;
             self.protocol.set_held(false);
             self.protocol.tracker().client_data(&mut self.relay.client.input, &mut self.relay.server.output, Gate::Open)?;
         }

@@ -72,5 +72,5 @@ fn a_setting_at_the_end_of_a_long_statement_is_found_with_a_bounded_buffer() {
         tracker.client_data(&mut input, &mut BytesMut::new(), Gate::Open).unwrap();
         assert!(input.len() < HEAD_MAX);
     }
-    assert!(tracker.names.known.contains(&b"app.tenant"[..]));
+    assert!(tracker.ledger.names.known.contains(&b"app.tenant"[..]));
 }

@@ -1,0 +1,139 @@
+//! Relates the names in a session's statements to what the agents know about stored programs.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use regent_proxyapi::programs::{DYNAMIC, NameKey, StoredPrograms, USES_SEQUENCE};
+use regent_proxyapi::{STORED_PROGRAMS, STORED_PROGRAMS_TIMEOUT};
+use tokio::sync::OnceCell;
+
+use crate::agents::Unsupported;
+use crate::shared::Shared;
+
+/// For one request, and for a session's history.
+const NAMES_MAX: usize = 2048;
+
+#[derive(Clone, Default)]
+pub(super) enum Programs {
+    Listed(Arc<StoredPrograms>),
+    /// The agents are of a release that cannot list them. Every procedure counts as dynamic SQL.
+    Unsupported,
+    /// Any name may do anything.
+    #[default]
+    Unknown,
+}
+
+/// One lookup for all sessions of a drain.
+#[derive(Clone, Default)]
+pub(super) struct Lookup(Arc<OnceCell<Programs>>);
+
+/// The names in one request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Names {
+    keys: Vec<NameKey>,
+    /// It may name any other object, except a procedure.
+    pub(super) is_incomplete: bool,
+    /// It runs SQL that the proxy has not seen.
+    pub(super) is_dynamic: bool,
+}
+
+/// The number of the last request with each name. Requests count from 1.
+#[derive(Default)]
+pub(super) struct History {
+    last_use: HashMap<NameKey, u64>,
+    last_incomplete: u64,
+    last_dynamic: u64,
+}
+
+impl Lookup {
+    /// It runs beside the drain, which a large catalog would use up.
+    pub(super) fn start(shared: &Arc<Shared>, occasion: u64) -> Self {
+        let lookup = Self(shared.mysql.stored_programs.entry(occasion, "", &[]));
+        let (early, shared) = (lookup.clone(), Arc::clone(shared));
+        tokio::spawn(async move { early.result(&shared).await });
+        lookup
+    }
+
+    pub(super) async fn result(&self, shared: &Shared) -> Programs {
+        self.0.get_or_init(|| Programs::ask_agents(shared)).await.clone()
+    }
+}
+
+impl Programs {
+    async fn ask_agents(shared: &Shared) -> Self {
+        let (route, request) = (shared.route(), serde_json::Map::new());
+        match shared.agents.call_any(&route, STORED_PROGRAMS, &request, STORED_PROGRAMS_TIMEOUT).await {
+            Ok(listed) => Self::Listed(Arc::new(listed)),
+            Err(error) if error.is::<Unsupported>() => {
+                tracing::warn!("The proxy cannot check functions, triggers and views until the agents are upgraded");
+                Self::Unsupported
+            }
+            Err(error) => {
+                tracing::warn!(error = format!("{error:#}"), "Cannot list stored programs");
+                Self::Unknown
+            }
+        }
+    }
+
+    pub(super) fn effects(&self, names: &Names) -> u16 {
+        let own = if names.is_dynamic { DYNAMIC } else { 0 };
+        match self {
+            Self::Listed(listed) if names.is_dynamic => own | listed.effects_of_any(|_| true),
+            Self::Listed(listed) => {
+                let unseen = if names.is_incomplete { listed.effects_of_any(|key| !key.is_procedure()) } else { 0 };
+                names.keys.iter().fold(unseen, |all, key| all | listed.effects_of(*key))
+            }
+            Self::Unsupported if names.keys.iter().any(|key| key.is_procedure()) => DYNAMIC | USES_SEQUENCE,
+            Self::Unsupported => own | USES_SEQUENCE,
+            Self::Unknown if names.keys.is_empty() => own,
+            Self::Unknown => u16::MAX,
+        }
+    }
+}
+
+impl Names {
+    pub(super) fn add(&mut self, key: NameKey) {
+        if self.keys.len() == NAMES_MAX && !self.is_incomplete {
+            // A bulk insert repeats a few words.
+            self.keys.sort_unstable();
+            self.keys.dedup();
+            self.is_incomplete = self.keys.len() > NAMES_MAX / 2;
+        }
+        if self.keys.len() < NAMES_MAX {
+            self.keys.push(key);
+        } else {
+            self.is_incomplete = true;
+            self.is_dynamic |= key.is_procedure();
+        }
+    }
+
+    pub(super) fn extend(&mut self, other: &Self) {
+        other.keys.iter().for_each(|key| self.add(*key));
+        self.is_incomplete |= other.is_incomplete;
+        self.is_dynamic |= other.is_dynamic;
+    }
+}
+
+impl History {
+    pub(super) fn record(&mut self, names: &Names, request: u64) {
+        self.last_use.extend(names.keys.iter().map(|key| (*key, request)));
+        let is_full = self.last_use.len() > NAMES_MAX;
+        if is_full {
+            self.last_use.retain(|key, _| key.is_procedure());
+        }
+        if is_full || names.is_incomplete {
+            self.last_incomplete = request;
+        }
+        if names.is_dynamic || self.last_use.len() > NAMES_MAX {
+            *self = Self { last_dynamic: request, ..Self::default() };
+        }
+    }
+
+    pub(super) fn after(&self, request: u64) -> Names {
+        Names {
+            keys: self.last_use.iter().filter(|(_, last)| **last > request).map(|(key, _)| *key).collect(),
+            is_incomplete: self.last_incomplete > request,
+            is_dynamic: self.last_dynamic > request,
+        }
+    }
+}

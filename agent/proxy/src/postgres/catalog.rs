@@ -1,0 +1,78 @@
+//! What the code in a database can do to any of its sessions.
+
+use super::batch::{Batch, Row, TRUE, columns};
+use super::custom_settings::Names;
+use super::scan::Findings;
+use crate::error::Cause;
+
+/// The name, the text, whether an extension owns it, and whether its language is foreign. OIDs below 16384 are from `initdb`.
+const FUNCTIONS: &str = "SELECT convert_to(proname, 'UTF8'), convert_to(body, 'UTF8'), \
+        EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e'), is_foreign \
+    FROM pg_proc p JOIN (SELECT oid, lanispl AND lanname <> 'plpgsql' AS is_foreign FROM pg_language) l ON l.oid = prolang, \
+        concat(COALESCE(pg_get_function_sqlbody(p.oid), prosrc), ';', pg_get_expr(proargdefaults, 0)) body \
+    WHERE p.oid >= 16384 AND (is_foreign OR body ~* $1)";
+/// Includes every keyword of the search.
+const KEYWORDS: &[u8] = b"set|show|execute|lastval|currval|query_to_xml|ts_stat|ts_rewrite|u&";
+/// Every other place that can name a setting.
+const EXPRESSIONS: &str = "SELECT convert_to(body, 'UTF8') FROM ( \
+    SELECT format('current_setting(%L)', split_part(item, '=', 1)) FROM ( \
+        SELECT unnest(setconfig) FROM pg_db_role_setting UNION SELECT unnest(proconfig) FROM pg_proc WHERE oid >= 16384) s (item) \
+    UNION SELECT pg_get_expr(tree, relation) FROM ( \
+        SELECT polqual, polrelid FROM pg_policy UNION ALL SELECT polwithcheck, polrelid FROM pg_policy \
+        UNION ALL SELECT adbin, adrelid FROM pg_attrdef UNION ALL SELECT conbin, conrelid FROM pg_constraint \
+        UNION ALL SELECT typdefaultbin, 0 FROM pg_type) e (tree, relation) WHERE tree::text ~ $1 \
+    UNION SELECT pg_get_triggerdef(oid) FROM pg_trigger WHERE tgqual::text ~ $1 \
+    UNION SELECT pg_get_ruledef(oid) FROM pg_rewrite WHERE oid >= 16384 AND concat(ev_qual, ev_action) ~ $1 \
+    UNION SELECT code::regprocedure::text FROM (SELECT oprcode FROM pg_operator UNION ALL SELECT aggtransfn FROM pg_aggregate \
+        UNION ALL SELECT aggfinalfn FROM pg_aggregate) a (code) WHERE code::oid IN (2077, 2078, 3294)) found (body)";
+/// A call of `current_setting` or `set_config` in a parsed expression.
+const CALLS_A_SETTING: &[u8] = b":funcid (2077|2078|3294) ";
+const DOMAINS: &str = "SELECT FROM pg_type WHERE oid >= 16384 AND typtype = 'd' LIMIT 1";
+
+#[derive(Default)]
+pub(super) struct Catalog {
+    pub(super) names: Names,
+    pub(super) changes: u8,
+    pub(super) catches_sequence_error: bool,
+    pub(super) has_domains: bool,
+    /// The functions that compute a setting's name.
+    pub(super) computing: Vec<String>,
+}
+
+impl Catalog {
+    pub(super) fn request() -> Result<Batch, Cause> {
+        let mut batch = Batch::read_only()?;
+        batch.pin_search_path()?;
+        // Printing a policy locks its table.
+        batch.command("SET LOCAL lock_timeout = 500")?;
+        batch.command("SET LOCAL quote_all_identifiers = off")?;
+        batch.command("SET LOCAL jit = off")?;
+        batch.query(FUNCTIONS, &[KEYWORDS])?;
+        batch.query(EXPRESSIONS, &[CALLS_A_SETTING])?;
+        batch.query(DOMAINS, &[])?;
+        Ok(batch)
+    }
+
+    pub(super) fn parse(results: Vec<Vec<Row>>) -> Result<Self, Cause> {
+        let [functions, expressions, domains] = columns(results)?;
+        let mut catalog = Self { has_domains: !domains.is_empty(), ..Self::default() };
+        for function in functions {
+            let [name, body, of_extension, is_foreign] = columns(function)?.map(Option::unwrap_or_default);
+            let mut found = Findings::of(&body, true).unbound();
+            found.names.has_hidden_writes |= is_foreign == TRUE;
+            if of_extension == TRUE {
+                found.names.trust_as_extension();
+            }
+            catalog.computing.extend(found.names.computes().then(|| String::from_utf8_lossy(&name).into_owned()));
+            catalog.add(&found);
+        }
+        expressions.iter().flatten().flatten().for_each(|text| catalog.add(&Findings::of(text, false).unbound()));
+        Ok(catalog)
+    }
+
+    fn add(&mut self, found: &Findings) {
+        self.names.merge(&found.names);
+        self.changes |= found.changes;
+        self.catches_sequence_error |= found.catches_sequence_error;
+    }
+}

@@ -1,0 +1,124 @@
+//! Decides whether a session's custom settings, such as `app.tenant`, can move. The server cannot list them.
+//!
+//! Those with known names move. One with an unknown name stays behind, which is harmless only while nothing reads it.
+
+use std::collections::BTreeSet;
+
+use crate::error::Cause;
+
+const NAMES_MAX: usize = 512;
+const NAME_LENGTH_MAX: usize = 255;
+
+type Set = BTreeSet<Vec<u8>>;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Access {
+    Read,
+    Write,
+    /// It ends with the transaction, but leaves an empty string where there was NULL.
+    LocalWrite,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Names {
+    pub(super) known: Set,
+    read: Set,
+    /// Computed names, by their prefix such as `app.`. It is empty if that is computed too.
+    computed_reads: Set,
+    computed_writes: Set,
+    /// Code that the proxy cannot read may make any setting.
+    pub(super) has_hidden_writes: bool,
+    /// There are more names than the proxy keeps.
+    overflowed: bool,
+}
+
+/// What a session may read after a move that may have left settings behind.
+#[derive(Clone)]
+pub(super) struct Readable {
+    moved: Set,
+    declared_prefixes: Set,
+}
+
+pub(crate) fn is_custom_setting(name: &[u8]) -> bool {
+    let is_word = |part: &[u8]| part.first().is_some_and(|first| !first.is_ascii_digit()) && part.iter().all(is_name_byte);
+    name.contains(&b'.') && name.split(|byte| *byte == b'.').all(is_word)
+}
+
+pub(super) fn is_name_byte(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..)
+}
+
+fn prefix(name: &[u8]) -> Vec<u8> {
+    name[..name.iter().position(|byte| *byte == b'.').map_or(0, |dot| dot + 1)].to_ascii_lowercase()
+}
+
+/// Returns false if there is no room.
+fn insert(set: &mut Set, name: &[u8]) -> bool {
+    set.contains(name) || set.len() < NAMES_MAX && name.len() <= NAME_LENGTH_MAX && set.insert(name.to_vec())
+}
+
+impl Names {
+    pub(super) fn add(&mut self, access: Access, name: &[u8]) {
+        if is_custom_setting(name) {
+            let name = name.to_ascii_lowercase();
+            self.overflowed |= !insert(&mut self.known, &name) || access == Access::Read && !insert(&mut self.read, &name);
+        }
+    }
+
+    /// `start` is the part of the name that is known.
+    pub(super) fn add_computed(&mut self, access: Access, start: &[u8]) {
+        match access {
+            Access::Read => self.overflowed |= !insert(&mut self.computed_reads, &prefix(start)),
+            Access::Write => self.overflowed |= !insert(&mut self.computed_writes, &prefix(start)),
+            Access::LocalWrite => self.has_hidden_writes = true,
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: &Self) {
+        other.known.iter().for_each(|name| self.add(Access::Write, name));
+        other.computed_reads.iter().for_each(|start| self.add_computed(Access::Read, start));
+        other.computed_writes.iter().for_each(|start| self.add_computed(Access::Write, start));
+        self.has_hidden_writes |= other.has_hidden_writes;
+        self.overflowed |= other.overflowed;
+    }
+
+    pub(super) fn computes(&self) -> bool {
+        !self.computed_reads.is_empty() || !self.computed_writes.is_empty()
+    }
+
+    /// Extensions compute the names of their own settings, which the server lists.
+    pub(super) fn trust_as_extension(&mut self) {
+        self.has_hidden_writes |= !std::mem::take(&mut self.computed_writes).is_empty();
+        self.computed_reads.clear();
+    }
+
+    pub(super) fn may_write_any(&self) -> bool {
+        self.has_hidden_writes || self.computed_writes.contains(&b""[..])
+    }
+
+    /// `None` if every setting moves. `declared` vouches only for the prefixes that occur in it.
+    pub(super) fn check(&self, declared: &[String]) -> Result<Option<Readable>, Cause> {
+        if self.overflowed {
+            return Err(Cause::Setting);
+        }
+        let declared_prefixes: Set = declared.iter().map(|name| prefix(name.as_bytes())).collect();
+        let may_be_declared = |start: &Vec<u8>| declared_prefixes.iter().any(|prefix| prefix.starts_with(start));
+        let may_read_unknown = !self.computed_reads.is_subset(&declared_prefixes);
+        if !self.computed_writes.iter().all(may_be_declared) || self.may_write_any() && may_read_unknown {
+            return Err(Cause::ComputedSetting);
+        }
+        let may_lose = self.has_hidden_writes || !self.computed_writes.is_empty();
+        Ok(may_lose.then(|| Readable { moved: self.known.clone(), declared_prefixes }))
+    }
+}
+
+impl Readable {
+    pub(super) fn allows(&self, request: &Names) -> bool {
+        !request.overflowed && request.read.is_subset(&self.moved) && request.computed_reads.is_subset(&self.declared_prefixes)
+    }
+
+    /// A setting is intact only if every move has carried it.
+    pub(super) fn narrow(&mut self, later: &Self) {
+        self.moved.retain(|name| later.moved.contains(name));
+    }
+}

@@ -1,0 +1,137 @@
+//! What a session's requests have done to the state that the server cannot list.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Buf as _;
+
+use super::custom_settings::{Access, Names, Readable};
+use super::parse_context::ParseContext;
+use super::scan::Findings;
+use crate::error::Cause;
+
+const STATEMENTS_MAX: usize = 256;
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    pub(super) names: Names,
+    pub(super) context: ParseContext,
+    pub(super) seeds_random: bool,
+    pub(super) reads_sequence: bool,
+    pub(super) catches_sequence_error: bool,
+    pub(super) has_moved: bool,
+    readable: Option<Readable>,
+    /// Only those that touch a setting each time they are bound.
+    statements: BTreeMap<Vec<u8>, Statement>,
+}
+
+#[derive(Default)]
+struct Statement {
+    parameters: BTreeSet<(u16, Access)>,
+    changes: u8,
+}
+
+/// Each method for a request fails if that could get a wrong answer.
+impl Ledger {
+    pub(super) fn moved(&mut self, readable: Option<&Readable>) {
+        self.has_moved = true;
+        if let Some(later) = readable {
+            self.readable.get_or_insert_with(|| later.clone()).narrow(later);
+        }
+    }
+
+    pub(super) fn query(&mut self, sql: &[u8], is_whole: bool) -> Result<(), Cause> {
+        let found = self.scan(sql, is_whole).unbound();
+        self.context.executed(found.changes);
+        self.note(&found)
+    }
+
+    pub(super) fn parse(&mut self, name: &[u8], sql: &[u8], is_whole: bool) -> Result<(), Cause> {
+        if name.is_empty() {
+            self.close(name);
+            self.context.parsed_unnamed();
+        } else {
+            self.context.parsed_named(sql, is_whole);
+        }
+        let mut found = self.scan(sql, is_whole);
+        if self.statements.len() >= STATEMENTS_MAX {
+            found = found.unbound();
+            self.context.prepared(b"", found.changes);
+        } else if found.changes != 0 || !found.parameters.is_empty() {
+            // The server keeps the older statement if the name is taken.
+            let statement = self.statements.entry(name.to_vec()).or_default();
+            statement.parameters.append(&mut found.parameters);
+            statement.changes |= found.changes;
+        }
+        self.note(&found)
+    }
+
+    pub(super) fn bind(&mut self, statement: &[u8], rest: &[u8]) -> Result<(), Cause> {
+        if let Some(readable) = &self.readable {
+            // A function may run a value as SQL.
+            if !values(rest).all(|value| readable.allows(&Findings::of(value, false).unbound().names)) {
+                return Err(Cause::ComputedSetting);
+            }
+        }
+        let Some(Statement { parameters, changes }) = self.statements.get(statement) else {
+            self.context.executed(0);
+            return Ok(());
+        };
+        let (mut found, values): (_, Vec<_>) = (Findings::default(), values(rest).collect());
+        for (number, access) in parameters {
+            match usize::from(*number).checked_sub(1).and_then(|index| values.get(index)) {
+                Some(name) => found.add(*access, name),
+                None => found.names.add_computed(*access, b""),
+            }
+        }
+        self.context.executed(changes | found.changes);
+        self.note(&found)
+    }
+
+    pub(super) fn function_call(&mut self, mut body: &[u8]) -> Result<(), Cause> {
+        const SET_CONFIG: u32 = 2078;
+        const CURRENT_SETTING: [u32; 2] = [2077, 3294];
+        match body.try_get_u32() {
+            Ok(SET_CONFIG) => self.query(b"set_config(?)", true),
+            Ok(oid) if CURRENT_SETTING.contains(&oid) => self.query(b"current_setting(?)", true),
+            _ => self.query(b"", true),
+        }
+    }
+
+    pub(super) fn close(&mut self, statement: &[u8]) {
+        self.statements.remove(statement);
+    }
+
+    fn scan(&mut self, sql: &[u8], is_whole: bool) -> Findings {
+        let mut found = Findings::of(sql, false);
+        found.names.has_hidden_writes |= found.is_program && !is_whole;
+        if found.prepares {
+            self.context.prepared(sql, found.changes);
+        }
+        found
+    }
+
+    fn note(&mut self, found: &Findings) -> Result<(), Cause> {
+        if self.readable.as_ref().is_some_and(|readable| !readable.allows(&found.names)) {
+            return Err(Cause::ComputedSetting);
+        }
+        if self.has_moved && found.catches_sequence_error {
+            return Err(Cause::PreviousResult);
+        }
+        self.names.merge(&found.names);
+        self.seeds_random |= found.seeds_random;
+        self.reads_sequence |= found.reads_sequence;
+        self.catches_sequence_error |= found.catches_sequence_error;
+        Ok(())
+    }
+}
+
+/// The parameters of a `Bind`, as far as they are complete.
+fn values(mut bind: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let formats = usize::from(bind.try_get_u16().unwrap_or_default());
+    let count = bind.split_off(..2 * formats).and_then(|_| bind.try_get_u16().ok()).unwrap_or_default();
+    (0..count).map_while(move |_| {
+        // NULL has the length -1.
+        let length = usize::try_from(bind.try_get_i32().ok()?).unwrap_or(0);
+        bind.split_off(..length)
+    })
+}

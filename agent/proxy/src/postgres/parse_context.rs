@@ -1,0 +1,162 @@
+//! Tells whether a prepared statement would be the same if it were prepared again now.
+//!
+//! Parsing converts literals under the settings of that moment. For an array or row, it also runs the checks of domains, as the
+//! current role. The server reports changes of some settings after each `Sync`. For the rest, any assignment counts as a change.
+
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hasher as _};
+use std::sync::LazyLock;
+
+use regex::bytes::Regex;
+
+use super::scan::pattern;
+
+// Groups of settings, as bits.
+const DATE_FORMAT: u8 = 1;
+const ENCODING: u8 = 1 << 1;
+const OTHER: u8 = 1 << 2;
+const ROLE: u8 = 1 << 3;
+const SEARCH_PATH: u8 = 1 << 4;
+/// The time itself, for a literal such as `'now'`.
+const CLOCK: u8 = 1 << 5;
+/// `RESET ALL`.
+const ASSIGNED: u8 = 1 << 6;
+const UNREPORTED: u8 = OTHER | ROLE | SEARCH_PATH;
+/// These decide which code runs, and with whose rights.
+pub(super) const RIGHTS: u8 = ROLE | SEARCH_PATH;
+
+const QUERIES_MAX: usize = 4096;
+
+/// Statements that the server does not analyze until they run.
+static UTILITY: LazyLock<Regex> = LazyLock::new(|| pattern(r"\A \s* (?:set|reset|show|begin|commit|rollback)\b"));
+static QUOTED: LazyLock<Regex> = LazyLock::new(|| pattern(r#"'[^']*' | "[^"]*" | --[^\n\r]* | /\*.*?\*/"#));
+/// With escapes, dollar quotes or nested comments, [`QUOTED`] may be wrong. A JSON function can return a domain.
+static UNCLEAR: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(r"\\ | u&' | \$(?:[a-z_\x80-\xff][\w\x80-\xff]*)?\$ | /\*(?:[^*]|\*+[^*/])*/\* | \bjson_(?:value|query|table)\b")
+});
+static RELATIVE_TIME: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r#"['${\[(,"] [\s\d:]* (?:now|today|tomorrow|yesterday) [\s\d:]* ['$}\]),"]"#));
+
+/// All fields but the last two are sets of groups.
+#[derive(Default)]
+pub(super) struct ParseContext {
+    /// What the named statements depend on, and what has changed under them.
+    needed: u8,
+    changed: u8,
+    changed_under_unnamed: u8,
+    /// A round lasts until the server has answered everything. It does not report a change that is undone within one.
+    needed_in_round: u8,
+    assigned_in_round: u8,
+    /// Needed by statements that were parsed behind another one in their round.
+    needed_in_pipeline: u8,
+    /// The end of the transaction may undo these.
+    assigned_in_transaction: u8,
+    assigned_ever: u8,
+    /// `EXECUTE` may assign these at any time.
+    assigned_by_prepared: u8,
+    has_executed_in_round: bool,
+    /// Hashes of the client's `PREPARE` queries. A function's own ran with unknown settings and rights.
+    queries: BTreeSet<u64>,
+}
+
+/// `name` may be the first word of a special form, such as `SET TIME ZONE`.
+pub(super) fn group_of(name: &[u8]) -> u8 {
+    match &name.to_ascii_lowercase()[..] {
+        b"timezone" | b"time" | b"datestyle" | b"intervalstyle" => DATE_FORMAT,
+        b"client_encoding" | b"names" | b"standard_conforming_strings" => ENCODING,
+        b"array_nulls" | b"transform_null_equals" | b"lc_monetary" | b"timezone_abbreviations" | b"xmloption" | b"xml" => OTHER,
+        b"role" | b"session_authorization" | b"authorization" | b"is_superuser" => ROLE,
+        b"search_path" | b"schema" => SEARCH_PATH,
+        b"all" => ASSIGNED,
+        _ => 0,
+    }
+}
+
+fn needs(sql: &[u8]) -> u8 {
+    if UTILITY.is_match(sql) {
+        return if sql.is_ascii() && !sql.contains(&b'\\') { 0 } else { ENCODING };
+    }
+    let mut groups = OTHER | if sql.is_ascii() { 0 } else { ENCODING };
+    if UNCLEAR.is_match(sql) {
+        return groups | DATE_FORMAT | ENCODING | RIGHTS | if RELATIVE_TIME.is_match(sql) { CLOCK } else { 0 };
+    }
+    for literal in QUOTED.find_iter(sql).map(|found| found.as_bytes()).filter(|found| found[0] == b'\'') {
+        groups |= if literal.iter().any(u8::is_ascii_digit) { DATE_FORMAT } else { 0 };
+        groups |= if literal.iter().any(|byte| b"{([".contains(byte)) { RIGHTS } else { 0 };
+        groups |= if RELATIVE_TIME.is_match(literal) { CLOCK } else { 0 };
+    }
+    groups
+}
+
+fn hash(sql: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(sql);
+    hasher.finish()
+}
+
+impl ParseContext {
+    pub(super) fn parsed_named(&mut self, sql: &[u8], is_whole: bool) {
+        let groups = if is_whole { needs(sql) } else { u8::MAX };
+        self.needed |= groups;
+        self.needed_in_round |= groups;
+        self.needed_in_pipeline |= if self.has_executed_in_round { groups } else { 0 };
+    }
+
+    pub(super) fn parsed_unnamed(&mut self) {
+        self.changed_under_unnamed = if self.has_executed_in_round { DATE_FORMAT | ENCODING } else { 0 };
+    }
+
+    /// The query may be a `PREPARE` whose statement assigns `groups`.
+    pub(super) fn prepared(&mut self, sql: &[u8], groups: u8) {
+        self.parsed_named(sql, true);
+        self.assigned_by_prepared |= groups;
+        if self.queries.len() < QUERIES_MAX {
+            self.queries.insert(hash(sql));
+        }
+    }
+
+    pub(super) fn executed(&mut self, assigned: u8) {
+        let groups = assigned | if assigned & ASSIGNED == 0 { 0 } else { self.assigned_ever & !ROLE };
+        self.assigned_in_round |= groups;
+        self.assigned_in_transaction |= groups;
+        self.assigned_ever |= groups;
+        self.has_executed_in_round = true;
+    }
+
+    pub(super) fn change(&mut self, groups: u8) {
+        self.changed |= groups & self.needed;
+        self.changed_under_unnamed |= groups;
+    }
+
+    pub(super) fn deallocated_all(&mut self) {
+        self.needed = self.needed_in_round;
+        self.changed &= self.needed;
+    }
+
+    pub(super) fn end_round(&mut self, in_transaction: bool) {
+        self.changed |= self.assigned_in_round & self.needed_in_round;
+        self.change((self.assigned_in_transaction | self.assigned_by_prepared) & UNREPORTED);
+        (self.assigned_in_round, self.needed_in_round, self.has_executed_in_round) = (0, 0, false);
+        if !in_transaction {
+            self.assigned_in_transaction = 0;
+        }
+    }
+
+    /// Whether the server has a session value for `name` whose assignment the proxy has not seen.
+    pub(super) fn has_missed(&self, name: &[u8]) -> bool {
+        group_of(name) & OTHER & !self.assigned_ever != 0
+    }
+
+    pub(super) fn has_seen(&self, prepare: &[u8]) -> bool {
+        self.queries.contains(&hash(prepare))
+    }
+
+    /// Functions may have assigned `by_functions` at any time. Without domains, parsing runs no user's code.
+    pub(super) fn is_unchanged(&self, sql: &[u8], is_named: bool, by_functions: u8, has_domains: bool) -> bool {
+        let changed = if is_named { self.changed } else { self.changed_under_unnamed };
+        let suspected = changed | (by_functions | self.assigned_by_prepared) & (UNREPORTED | self.needed_in_pipeline);
+        let harmless = if has_domains { 0 } else { RIGHTS };
+        // A known change of role always counts, because a domain could still be created.
+        needs(sql) & (suspected & !harmless | changed & ROLE | CLOCK) == 0
+    }
+}
