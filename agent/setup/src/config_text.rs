@@ -64,6 +64,7 @@ grace_ms: 90000
 listen: {{ host: 0.0.0.0, peer: 7001, api: 8008, read_write: 6001, read_only: 6002 }}
 tls: {{ development: {TLS_DIR} }}
 token_file: {ETC}/token
+token_needs_tls: true
 database:
   data_dir: {data_dir}
   run_dir: /run/regent/db
@@ -172,6 +173,7 @@ mod tests {
         let config = parse(&text).unwrap();
         assert!(config.backup.is_some() && text.contains("# Nightly") && !config.own_info().tags.nofailover);
         assert_eq!((&*config.cluster, &*config.database_address()), ("null", "[fd00::2]:3306"));
+        assert!(config.token_needs_tls);
         assert_eq!(config.database.unwrap().cache_mb, 512);
         assert!(named_files(&text, false).unwrap().contains(&"/etc/regent/s3".into()));
     }
