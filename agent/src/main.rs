@@ -466,6 +466,9 @@ fn check(path: &std::path::Path) -> anyhow::Result<()> {
     if config.engine != regent_core::EngineKind::Postgres && config.database.as_ref().filter(open).is_some() {
         println!("`root` may log in from any host, as in the official images: `root_host: localhost` restricts it to this host");
     }
+    for warning in regent_node::address_rules::warnings(&config)? {
+        println!("warning: {warning}");
+    }
     let overruled = adopt::overruled(&config);
     if !overruled.is_empty() {
         println!("Regent overrides these parameters of the adopted server: {}", overruled.join(", "));

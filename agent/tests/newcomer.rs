@@ -11,6 +11,8 @@ use regent_testkit::assert_in_time;
 /// For anything that is waited for, however slow the machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+const TOKEN: &str = "0123456789abcdef0123";
+
 /// An agent that is killed when the test ends, however it does.
 struct Agent(Child);
 
@@ -28,7 +30,8 @@ fn start(dir: &Path, name: &str, settings: &str) -> Agent {
     let same = format!(
         "cluster: shop\nengine: mysql\nwitness: true\ndirectory: {base}/{name}\ntls: {{ development: {base}/tls }}\n{settings}"
     );
-    std::fs::write(&file, same).expect("settings");
+    std::fs::write(file.with_extension("token"), TOKEN).expect("token");
+    std::fs::write(&file, format!("{same}token_file: {base}/{name}.token\n")).expect("settings");
     let mut program = Command::new(env!("CARGO_BIN_EXE_regent"));
     program.args(["agent", "--config"]).arg(&file).env("RUST_LOG", "off").stdout(Stdio::null());
     Agent(program.spawn().expect("regent starts"))
@@ -38,7 +41,8 @@ fn start(dir: &Path, name: &str, settings: &str) -> Agent {
 fn get(port: u16, path: &str) -> String {
     let mut answer = String::new();
     if let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) {
-        let asked = write!(stream, "GET {path} HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n");
+        let asked =
+            write!(stream, "GET {path} HTTP/1.1\r\nhost: test\r\nauthorization: Bearer {TOKEN}\r\nconnection: close\r\n\r\n");
         let _ = asked.and_then(|()| stream.read_to_string(&mut answer));
     }
     answer

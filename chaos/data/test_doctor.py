@@ -64,7 +64,7 @@ def expect(shop, code, *expected, checks=None, **options):
 
 def test_a_healthy_cluster_passes_only_if_every_check_ran(shop):
     expect(shop, 0)
-    expect(shop, 5, "unknown ports m1", "unknown ports m2", "unknown ports m3", token=())
+    expect(shop, 5, "unknown ports m1", "unknown ports m2", "unknown ports m3", "unknown addresses", token=())
 
 
 def test_probes_never_reach_the_server(shop):
@@ -114,7 +114,7 @@ def test_stopped_member_and_skewed_clock(shop, monkeypatch):
     witness = shop.members[2]
     witness.stop()
     unknown = [f"unknown {check} m3" for check in ("ports", "clocks", "versions", "certificates", "backups")]
-    expect(shop, 1, "failed quorum", "failed failover", "failed members m3", "warning ports m3", *unknown)
+    expect(shop, 1, "failed quorum", "failed failover", "failed members m3", "warning ports m3", "unknown addresses", *unknown)
     # The faketime program would not pass on the signal that stops the member.
     with monkeypatch.context() as patch:
         patch.setenv("LD_PRELOAD", run("faketime", "-m", "now", "printenv", "LD_PRELOAD").strip())

@@ -183,7 +183,7 @@ fn hints(cluster: &Cluster, view: &ClusterView) -> Result<String> {
         engine => format!("MYSQL_PWD=$(cat {}) {inside}{engine} -h {host} -P {port} -u app app", password.display()),
     };
     let ctl = std::env::current_exe().context("find this program")?.with_file_name("regentctl");
-    let ctl = format!("{} --address {}", ctl.display(), first.api_address());
+    let ctl = format!("{} --address {} --token-file {}", ctl.display(), first.api_address(), cluster.token_file().display());
     let primary = view.primary.context("find the primary")?;
     let primary = *cluster.server_pids(primary)?.first().context("find the primary's server")?;
     let lines = [
@@ -191,8 +191,8 @@ fn hints(cluster: &Cluster, view: &ClusterView) -> Result<String> {
         String::new(),
         format!("  see it        {ctl} list"),
         format!("                curl -s http://{}/cluster", first.api_address()),
-        format!("  web console   {ctl} --token-file {} console", cluster.token_file().display()),
-        format!("  switch over   {ctl} --token-file {} switchover", cluster.token_file().display()),
+        format!("  web console   {ctl} console"),
+        format!("  switch over   {ctl} switchover"),
         format!("  write to it   {client}"),
         format!("  break it      kill -9 {primary}"),
         format!("  its logs      tail -f {}/logs/*.log", cluster.base().display()),

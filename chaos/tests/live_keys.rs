@@ -136,7 +136,9 @@ async fn takes_nobody_in(cluster: &Cluster, gone: MemberId) -> Result<()> {
         for member in cluster.members().iter().filter(|member| member.id != gone) {
             let asked = regent_consensus::ask(&tls, &member.peer_address(), &request, LOGIN).await.map_err(anyhow::Error::msg)?;
             match asked.into_iter().next() {
-                Some((_, Ok(PeerReply::Failed(why)))) if why.contains("was removed") => return Ok(()),
+                Some((_, Ok(PeerReply::Failed(why)))) if why.contains("was removed") => {
+                    return reads_no_details(&tls, &member.peer_address()).await;
+                }
                 // Others than the leader know nothing, and it may be a new one.
                 None | Some((_, Err(_) | Ok(PeerReply::Join(JoinReply::NotYet(_))))) => {}
                 Some((_, Ok(reply))) => bail!("the certificate of a removed member takes somebody in: {reply:?}"),
@@ -145,6 +147,13 @@ async fn takes_nobody_in(cluster: &Cluster, gone: MemberId) -> Result<()> {
         ensure_in_time!(Instant::now() < until, "nobody says what becomes of the question to be taken in");
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
+}
+
+async fn reads_no_details(removed: &Tls, peer: &str) -> Result<()> {
+    let asked = regent_consensus::ask(removed, peer, &PeerRequest::ClusterStatus, LOGIN).await.map_err(anyhow::Error::msg)?;
+    let Some((_, Ok(PeerReply::Cluster(view)))) = asked.first() else { bail!("a removed member gets no status: {asked:?}") };
+    ensure!(view.status.contains("details withheld"), "a removed member reads the details: {}", view.status);
+    Ok(())
 }
 
 /// One member is away meanwhile, and comes back by the new files.

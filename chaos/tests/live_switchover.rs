@@ -45,7 +45,7 @@ impl<'c> Clients<'c> {
     fn regentctl(&self, args: &[&str]) -> Result<Output> {
         let mut command = Command::new(std::path::Path::new(env!("CARGO_BIN_EXE_regent-chaos")).with_file_name("regentctl"));
         command.arg("--address").arg(self.cluster.members()[0].api_address()).arg("--token-file").arg(self.cluster.token_file());
-        command.args(args).output().context("run regentctl")
+        command.arg("--token-without-tls").args(args).output().context("run regentctl")
     }
 
     /// The switchover and its dry run name the `blocker`, and no session is closed.

@@ -66,7 +66,9 @@ class HostCluster:
 
     def ctl(self, *args: str) -> str:
         addresses = ",".join(f"{host.address}:8008" for host in self.hosts)
-        return run(PROGRAMS / "regentctl", "--address", addresses, "--token-file", SECRET, *args, quiet=True)
+        return run(
+            PROGRAMS / "regentctl", "--address", addresses, "--token-file", SECRET, "--token-without-tls", *args, quiet=True
+        )
 
     def view(self) -> Any:  # noqa: ANN401
         return json.loads(self.ctl("list", "-o", "json"))

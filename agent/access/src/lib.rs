@@ -1,15 +1,21 @@
-//! Named API tokens and their roles.
+//! Named API tokens, their roles, and access by client address.
 //!
-//! The file has one line per token: `NAME ROLE SHA256`. It holds no secret. It is separate from `token_file`, because an older
-//! agent would accept such a line as an admin token.
+//! The token file has one line per token: `NAME ROLE SHA256`. It holds no secret. It is separate from `token_file`, because an
+//! older agent would accept such a line as an admin token.
+
+pub mod address_rules;
+mod networks;
 
 use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
+pub use networks::{AllowList, Network};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
+/// Stands in place of a message in a reply to a caller without credentials.
+pub const WITHHELD: &str = "details withheld";
 /// The query parameter by which an admin names the user that it acts for. It changes the audit log, and no right.
 pub const ON_BEHALF_OF: &str = "on_behalf_of";
 /// The query parameter with that user's address.

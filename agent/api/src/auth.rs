@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use hyper::header::AUTHORIZATION;
 use hyper::{HeaderMap, StatusCode};
@@ -32,6 +33,8 @@ pub(crate) struct Guard {
     token_needs_tls: bool,
     /// An exposed token was logged already.
     warned: AtomicBool,
+    /// The last problem with a token file that was logged.
+    file_error: Mutex<String>,
 }
 
 /// A change that is not allowed.
@@ -80,7 +83,7 @@ impl Guard {
             let why = "the token came over plain HTTP, where others may read it: use https, and replace the agents' token";
             return Err((StatusCode::FORBIDDEN, why.to_owned()));
         }
-        let Some(identity) = self.identify(given).await.map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))? else {
+        let Some(identity) = self.identify(given).await.map_err(|why| self.unusable_file(why))? else {
             let why = "the bearer token is wrong: compare it with the agent's token_file or named_tokens_file";
             return Err((StatusCode::UNAUTHORIZED, why.to_owned()));
         };
@@ -88,6 +91,16 @@ impl Guard {
             tracing::warn!("a token came over plain HTTP, where others may read it: use https, or set token_needs_tls");
         }
         Ok(identity)
+    }
+
+    /// The caller is not authenticated, so only the log describes the file.
+    fn unusable_file(&self, why: String) -> Denied {
+        let mut logged = self.file_error.lock().unwrap_or_else(PoisonError::into_inner);
+        if *logged != why {
+            tracing::warn!("{why}");
+            *logged = why;
+        }
+        (StatusCode::SERVICE_UNAVAILABLE, "the agent cannot use its token_file or named_tokens_file: read its log".to_owned())
     }
 
     /// The shared token comes first, so that a damaged file of named tokens does not lock it out.

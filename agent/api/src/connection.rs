@@ -25,7 +25,8 @@ use tokio_rustls::server::TlsStream;
 
 use crate::auth::Peer;
 use crate::certificates::Certificates;
-use crate::handler::{Handler, is_public};
+use crate::handler::Handler;
+use crate::health::Check;
 use crate::server::ApiOptions;
 use crate::slot::MovableSlot;
 
@@ -140,8 +141,8 @@ async fn converse<S>(
     let own = Arc::clone(&place);
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(Arc::clone(&own));
-        let is_private = !is_public(request.method(), request.uri().path());
-        let valid = shown.as_ref().filter(|shown| is_private && shown.tls.may_change(&shown.chain));
+        let is_health_check = Check::of(request.uri().path()).is_some();
+        let valid = shown.as_ref().filter(|shown| !is_health_check && shown.tls.may_change(&shown.chain));
         let peer = Peer { certificate: valid.map(|shown| shown.tls.holder(&shown.chain)), ..peer.clone() };
         let (handler, place) = (Arc::clone(&handler), Arc::clone(&own));
         async move {

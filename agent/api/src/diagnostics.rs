@@ -30,6 +30,8 @@ pub enum Topic {
     },
     /// The router's ports and the application's account.
     Endpoints,
+    /// The database's address rules, and the routers and proxies that could bypass them.
+    AddressRules,
     /// The delivery status of each notification target.
     Notifications,
     /// Sampled sessions and statements.
@@ -57,6 +59,7 @@ impl Topic {
         Some(match path {
             "/journal" => number("after").map(|after| Self::Journal { after }),
             "/endpoints" => Ok(Self::Endpoints),
+            "/address-rules" => Ok(Self::AddressRules),
             "/notifications" => Ok(Self::Notifications),
             "/performance" => number("window_s").map(|window_s| Self::Performance { window_s }),
             "/logs" => match query.get("source").map(String::as_str) {

@@ -2,6 +2,7 @@
 
 mod private;
 mod proxy;
+mod public;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,19 +17,12 @@ use tokio::time::timeout;
 
 use crate::auth::{Guard, Peer};
 use crate::backend::{ActError, Action, Backend};
-use crate::body::{Reply, error_reply, json_object, json_reply, not_allowed, reply};
-use crate::config;
+use crate::body::{Reply, error_reply, json_object, json_reply, not_allowed};
 use crate::diagnostics::{Diagnostics, Topic};
 use crate::health::Check;
 use crate::metrics::Metrics;
 use crate::query::{self, Query};
-use crate::{act, patroni};
-
-/// Paths that anybody may read.
-const READABLE: [&str; 8] = ["/patroni", "/cluster", "/history", "/config", "/metrics", "/backups", "/restore", "/site"];
-
-const NO_BACKUPS: &str =
-    "this member takes no backups: its configuration has no `backup` section, or `regent archive` is not running on it";
+use crate::{act, config};
 
 /// Followed by a member's name or id.
 const MEMBER: &str = "/members/";
@@ -89,8 +83,8 @@ impl Handler {
             };
         }
         let reads = head.method == Method::GET || head.method == Method::HEAD;
-        if reads && READABLE.contains(&path) {
-            return self.read(path).await;
+        if reads && public::PATHS.contains(&path) {
+            return self.public(path, &head.headers, peer).await;
         }
         let (methods, private): (_, &[Method]) = match path {
             "/config" => ("GET, HEAD, PATCH, PUT", &[Method::PATCH, Method::PUT]),
@@ -114,62 +108,13 @@ impl Handler {
             path if proxy::PATHS.contains(&path) => ("POST", &[Method::POST]),
             path if path == "/whoami" || Topic::of(path, &query).is_some() => ("GET", &[Method::GET]),
             path if path.starts_with(MEMBER) => ("DELETE", &[Method::DELETE]),
-            path if READABLE.contains(&path) => ("GET, HEAD", &[]),
+            path if public::PATHS.contains(&path) => ("GET, HEAD", &[]),
             _ => return error_reply(StatusCode::NOT_FOUND, "no such path: see /cluster, /patroni, /history, /config, /metrics"),
         };
         if !private.contains(&head.method) {
             return not_allowed(methods);
         }
         self.private(&head, path, &query, body, peer).await
-    }
-
-    fn check(&self, check: Check, query: &Query, with_body: bool) -> Reply {
-        let (member, cluster) = (self.backend.member(), self.backend.glance());
-        let status = match check.passes(&member, &cluster, self.backend.alive(), query) {
-            Ok(true) => StatusCode::OK,
-            Ok(false) => StatusCode::SERVICE_UNAVAILABLE,
-            Err(error) => return error_reply(StatusCode::BAD_REQUEST, &error.to_string()),
-        };
-        if with_body {
-            json_reply(status, &patroni::member(&member, &cluster, &self.backend.server()))
-        } else {
-            reply(status, "application/json", Bytes::new())
-        }
-    }
-
-    async fn read(&self, path: &str) -> Reply {
-        let cluster = match path {
-            "/cluster" => self.backend.told_cluster().await,
-            "/history" | "/patroni" => self.backend.cluster(),
-            _ => self.backend.glance(),
-        };
-        match path {
-            "/patroni" => {
-                let member = self.backend.member();
-                json_reply(StatusCode::OK, &patroni::member(&member, &cluster, &self.backend.server()))
-            }
-            "/cluster" => json_reply(StatusCode::OK, &patroni::cluster_with_history(cluster)),
-            "/history" => json_reply(StatusCode::OK, &cluster.history),
-            "/site" => json_reply(StatusCode::OK, &json!(self.backend.site())),
-            "/config" => json_reply(StatusCode::OK, &config::shown(&self.backend.settings())),
-            "/backups" => match self.backend.backups().await {
-                Some(status) => json_reply(StatusCode::OK, &json!(status)),
-                None => error_reply(StatusCode::NOT_FOUND, NO_BACKUPS),
-            },
-            "/restore" => match self.backend.restore().await {
-                Ok(Some(status)) => json_reply(StatusCode::OK, &json!(status)),
-                Ok(None) => error_reply(StatusCode::NOT_FOUND, "no restore was requested on this member"),
-                Err(error) => act_error(&error),
-            },
-            _ => {
-                self.metrics.backup.observe(self.backend.backups().await.as_ref());
-                self.metrics.observe(&self.backend.member(), &cluster);
-                match self.metrics.encode() {
-                    Ok(text) => reply(StatusCode::OK, prometheus::TEXT_FORMAT, text),
-                    Err(error) => error_reply(StatusCode::INTERNAL_SERVER_ERROR, &format!("cannot encode the metrics: {error}")),
-                }
-            }
-        }
     }
 
     /// A change by somebody who may.
@@ -250,11 +195,6 @@ impl Handler {
     async fn run(&self, action: Action) -> Reply {
         result_reply(self.backend.act(action).await)
     }
-}
-
-/// Whether the reply is the same for every caller.
-pub(crate) fn is_public(method: &Method, path: &str) -> bool {
-    Check::of(path).is_some() || (method == Method::GET && READABLE.contains(&path))
 }
 
 fn result_reply(result: Result<Value, ActError>) -> Reply {

@@ -8,10 +8,13 @@
 //!   Prometheus     ── GET /metrics                          ──► text
 //! ```
 //!
-//! Changes and [`Diagnostics`] need credentials. TLS and plain HTTP share the port. The health paths are answered from
-//! memory: no query, no lock held across an await, so that a load balancer learns of a change at its next check.
+//! Changes, [`Diagnostics`] and the messages in a status need credentials. TLS and plain HTTP share the port.
+//!
+//! The health paths are answered from memory: no query, no lock held across an await, so that a load balancer learns of a change
+//! at its next check.
 
 mod act;
+mod audience;
 mod audit;
 mod auth;
 mod backend;
@@ -30,6 +33,7 @@ mod query;
 mod server;
 mod slot;
 
+pub use audience::without_details;
 pub use backend::{ActError, Action, Backend, Cut, Hidden, NewPassword, ServerFacts};
 pub use certificates::Certificates;
 pub use diagnostics::{Diagnostics, Topic};

@@ -116,6 +116,10 @@ impl Metrics {
         self.process.observe();
     }
 
+    pub(crate) fn gather(&self) -> Vec<prometheus::proto::MetricFamily> {
+        self.registry.gather()
+    }
+
     /// The text that Prometheus scrapes.
     ///
     /// # Errors

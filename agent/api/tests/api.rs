@@ -196,7 +196,21 @@ async fn the_json_is_what_the_clients_of_patroni_read() {
     assert_eq!(cluster["members"][1]["state"], "streaming");
     assert_eq!(cluster["members"][1]["lag"], 1000);
     let view: regent_core::view::ClusterView = serde_json::from_value(cluster).expect("still a ClusterView");
+    fake.with(|world| world.cluster.status = "details withheld".to_owned());
     assert_eq!(view, fake.with(|world| world.cluster.clone()));
+}
+
+#[tokio::test]
+async fn messages_need_the_token() {
+    let (fake, (options, _file)) = (Fake::new(), with_token());
+    let api = start(&fake, options);
+    fake.with_me(|me| me.why_not = "secret [DiskFull]".to_owned());
+    fake.with(|world| world.refuse = Some(ActError::Unavailable("secret [DiskFull]".to_owned())));
+    for path in ["/cluster", "/patroni/", "/restore", "/primary"] {
+        let public = get(api.address(), path).await.body;
+        assert!(public.contains("details withheld [DiskFull]") && !public.contains("secret"), "{public}");
+        assert_eq!(ask(api.address(), "GET", path, &[BEARER], "").await.body.contains("secret"), path != "/primary");
+    }
 }
 
 #[tokio::test]

@@ -48,6 +48,8 @@ pub struct Reply {
     pub status: StatusCode,
     /// The agent's clock, rounded down to the second.
     pub date: Option<Timestamp>,
+    /// The agent sent the public form of a status, because the credentials were missing or insufficient.
+    pub is_withheld: bool,
     /// The body.
     pub body: Bytes,
 }
@@ -89,7 +91,8 @@ impl Connection {
             let (head, body) = sender.send_request(request).await?.into_parts();
             let body = Limited::new(body, REPLY_MAX).collect().await.map_err(|error| Error::Broken(error.to_string()))?;
             let date = head.headers.get(DATE).and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
-            Ok(Reply { status: head.status, date, body: body.to_bytes() })
+            let is_withheld = head.headers.contains_key("regent-details");
+            Ok(Reply { status: head.status, date, is_withheld, body: body.to_bytes() })
         });
         tokio::select! {
             biased;
@@ -109,6 +112,12 @@ impl<'a> Request<'a> {
 }
 
 impl Reply {
+    /// Whether another token might get a better reply.
+    #[must_use]
+    pub fn lacks_credentials(&self) -> bool {
+        self.is_withheld || self.status == StatusCode::UNAUTHORIZED
+    }
+
     /// Decodes the body. An empty body is `null`.
     pub fn json<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
         serde_json::from_slice(if self.body.is_empty() { b"null" } else { &self.body })

@@ -36,13 +36,16 @@ pub(crate) struct Args {
     /// Set the output format.
     #[arg(long, short, global = true, value_enum, default_value = "table", help_heading = "Output")]
     pub(crate) output: Output,
-    /// Authorize changes with the bearer token in this file. Already set in Regent's pods.
+    /// Authenticate with the bearer token in this file. Already set in Regent's pods.
     #[arg(long, global = true, env = "REGENTCTL_TOKEN_FILE", help_heading = "Connection")]
     pub(crate) token_file: Option<PathBuf>,
+    /// Send the token to other hosts over plain HTTP even to read the status. It can be intercepted.
+    #[arg(long, global = true, env = "REGENTCTL_TOKEN_WITHOUT_TLS", help_heading = "Connection")]
+    pub(crate) token_without_tls: bool,
     /// Trust these CA certificates (PEM) and use TLS for every connection.
     #[arg(long = "cacert", alias = "ca", global = true, help_heading = "Connection")]
     pub(crate) ca: Option<PathBuf>,
-    /// Authorize changes with this client certificate (PEM).
+    /// Authenticate with this client certificate (PEM).
     #[arg(long, global = true, requires = "key", help_heading = "Connection")]
     pub(crate) cert: Option<PathBuf>,
     /// Read the client certificate's private key (PEM) from this file.

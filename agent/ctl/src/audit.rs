@@ -88,7 +88,9 @@ impl Selection {
     }
 
     fn format<const N: usize>(&self, columns: [&str; N], rows: &[[String; N]]) -> String {
-        if self.csv { export::csv(columns, rows) } else { tables::plain(columns, rows) }
+        // Entries from an archive file have not passed through the client.
+        let rows: Vec<_> = rows.iter().map(|row| row.each_ref().map(|cell| crate::terminal::line(cell))).collect();
+        if self.csv { export::csv(columns, &rows) } else { tables::plain(columns, &rows) }
     }
 }
 

@@ -20,6 +20,7 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::secret::Secret;
 use crate::tables;
+use crate::terminal;
 
 /// Between two looks at the members.
 const LOOK: Duration = Duration::from_secs(1);
@@ -236,7 +237,7 @@ impl Change<'_> {
 
     fn say(&self, step: &str, words: &str) -> Result<(), Failure> {
         if matches!(self.place, CaLocation::Secret(_)) {
-            eprintln!("regentctl: {words}");
+            terminal::note(&format!("regentctl: {words}"));
             return Ok(());
         }
         crate::print(self.output, &json!({ "step": step, "message": words }), || words.to_owned())

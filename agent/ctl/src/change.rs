@@ -16,6 +16,7 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::member::find;
 use crate::tables::{milliseconds, name, phases, word};
+use crate::terminal;
 
 /// What people call it, and its path: without that word nobody takes the writes from a server outside.
 const TAKE_OVER: (&str, &str) = ("take-over", "/switchover?take_over");
@@ -130,7 +131,7 @@ async fn until_possible(client: &Client, change: &Change) -> Result<(), Failure>
             Ok(_) => return Ok(()),
             Err(Failure::Refused(why)) if !Reason::NotAStandby.is_in(&why) => {
                 if why != told {
-                    eprintln!("waiting: {why}");
+                    terminal::note(&format!("waiting: {why}"));
                     told = why;
                 }
             }
@@ -229,7 +230,7 @@ async fn send_when_ready(
                 "the {what} would stall writes: {blocker}. Nothing was changed. Remove the cause, or allow more time with --wait"
             )));
         }
-        eprintln!("waiting for {} s, writes continue: {blocker}", began.elapsed().as_secs());
+        terminal::note(&format!("waiting for {} s, writes continue: {blocker}", began.elapsed().as_secs()));
         sleep(LOOK).await;
         if client.cluster().await?.epoch > before.epoch {
             return Err(Failure::Refused(format!("the primary changed while the {what} waited: see 'regentctl list'")));
@@ -315,9 +316,8 @@ pub(crate) fn confirm(yes: bool, question: &str) -> Result<(), Failure> {
     if !stdin.is_terminal() {
         return Err(Failure::Usage("cannot prompt for confirmation: pass --yes".to_owned()));
     }
-    eprint!("{question} [y/N] ");
     let mut line = String::new();
-    let asked = std::io::stderr().flush().and_then(|()| stdin.read_line(&mut line));
+    let asked = write!(std::io::stderr(), "{} [y/N] ", terminal::lines(question)).and_then(|()| stdin.read_line(&mut line));
     match asked {
         Ok(_) if matches!(line.trim(), "y" | "Y" | "yes") => Ok(()),
         _ => Err(Failure::Usage("cancelled at the prompt".to_owned())),

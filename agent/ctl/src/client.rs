@@ -3,6 +3,9 @@
 //! A request that only reads is tried at every address. A change is tried at the next one only when it was certainly not
 //! taken: no connection, or a plain 503. After it was sent, silence means that its outcome is unknown.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use regent_client::{Error, Method, Reply, Request, StatusCode};
 use regent_core::replies::ErrorReply;
 use regent_core::view::ClusterView;
@@ -12,15 +15,28 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
 
+use crate::args::{Args, Command, Output};
 use crate::connection::{Address, Connection};
 use crate::failure::Failure;
+use crate::terminal;
 
 /// Asks members.
 #[derive(Clone)]
 pub(crate) struct Client {
     connection: Connection,
-    /// Whether reads carry the token too.
+    /// Whether reads fail without the token. Otherwise it only adds the details to a status.
     authenticates_reads: bool,
+    /// Whether control characters are removed from replies.
+    cleans_replies: bool,
+    token_use: Arc<TokenUse>,
+}
+
+/// What all clients of one command know about its token.
+struct TokenUse {
+    /// A status read may send it over plain HTTP: the user allows that, or the command exposes it anyway.
+    without_tls: AtomicBool,
+    /// `kubectl` could not read it, so status reads stop trying.
+    is_unreadable: AtomicBool,
 }
 
 /// A member gave no answer.
@@ -37,13 +53,20 @@ enum RequestFailure {
 
 impl Client {
     /// A client for these members.
-    pub(crate) fn new(connection: Connection) -> Self {
-        Self { connection, authenticates_reads: false }
+    pub(crate) fn new(connection: Connection, args: &Args) -> Self {
+        let without_tls = args.token_without_tls || matches!(args.command, Command::Doctor(_));
+        let token_use = Arc::new(TokenUse { without_tls: without_tls.into(), is_unreadable: false.into() });
+        Self { connection, authenticates_reads: false, cleans_replies: args.output == Output::Table, token_use }
+    }
+
+    /// A client for replies that do not go to the terminal.
+    pub(crate) fn verbatim(&self) -> Self {
+        Self { cleans_replies: false, ..self.clone() }
     }
 
     /// A client for other members, by their API addresses.
     pub(crate) fn to(&self, members: &[&str]) -> Self {
-        Self { connection: self.connection.to(members), ..*self }
+        Self { connection: self.connection.to(members), ..self.clone() }
     }
 
     /// The Secrets of a `Database` would not learn of a password that is changed behind its back.
@@ -62,7 +85,7 @@ impl Client {
     pub(crate) fn patient(&self, least: std::time::Duration) -> Self {
         let mut connection = self.connection.clone();
         connection.timeout = connection.timeout.max(least);
-        Self { connection, ..*self }
+        Self { connection, ..self.clone() }
     }
 
     /// A client for reads that need credentials.
@@ -72,7 +95,7 @@ impl Client {
 
     /// A client that acts for the holder of `token`, without this process's own credentials.
     pub(crate) fn with_token(&self, token: &str) -> Self {
-        Self { connection: self.connection.with_token(token), authenticates_reads: true }
+        Self { connection: self.connection.with_token(token), ..self.authenticated() }
     }
 
     /// Sends one request to one member, and returns its reply with any status.
@@ -169,22 +192,43 @@ impl Client {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Reply, RequestFailure> {
-        let needs_token = body.is_some() || self.authenticates_reads;
-        let known = match &self.connection.tunnels {
-            Some(tunnels) if needs_token && self.connection.tokens.is_empty() => {
-                tunnels.tokens().await.map_err(|why| RequestFailure::Refused(why.to_string()))?
-            }
-            _ => &self.connection.tokens,
-        };
-        let mut tokens = known.iter().filter(|_| needs_token);
+        let tokens = self.tokens_for(address, body.is_some() || self.authenticates_reads).await;
+        let mut tokens = tokens.map_err(|why| RequestFailure::Refused(why.to_string()))?.iter();
         let mut answer = self.ask(address, method, path, body, tokens.next()).await;
         for token in tokens {
-            if !matches!(answer, Ok(Reply { status: StatusCode::UNAUTHORIZED, .. })) {
+            if !answer.as_ref().is_ok_and(Reply::lacks_credentials) {
                 break;
             }
             answer = self.ask(address, method, path, body, Some(token)).await;
         }
-        answer
+        let mut reply = answer?;
+        if self.cleans_replies
+            && let Ok(value) = reply.json()
+        {
+            reply.body = terminal::clean_reply(value).to_string().into();
+        }
+        Ok(reply)
+    }
+
+    async fn tokens(&self) -> Result<&[String], Failure> {
+        match &self.connection.tunnels {
+            Some(tunnels) if self.connection.tokens.is_empty() => tunnels.tokens().await,
+            _ => Ok(&self.connection.tokens),
+        }
+    }
+
+    /// The details of a status are worth neither a failure nor an exposed token.
+    async fn tokens_for(&self, address: &Address, is_required: bool) -> Result<&[String], Failure> {
+        let TokenUse { without_tls, is_unreadable } = &*self.token_use;
+        let is_exposed = !self.is_tunneled() && !address.is_confidential();
+        if is_required {
+            without_tls.fetch_or(is_exposed, Ordering::Relaxed);
+            return self.tokens().await;
+        }
+        if is_unreadable.load(Ordering::Relaxed) || (is_exposed && !without_tls.load(Ordering::Relaxed)) {
+            return Ok(&[]);
+        }
+        Ok(self.tokens().await.inspect_err(|_| is_unreadable.store(true, Ordering::Relaxed)).unwrap_or_default())
     }
 
     async fn ask(

@@ -1,6 +1,7 @@
 //! Connection options: from flags and the environment first, then a file, then the default of the local agent.
 
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -207,6 +208,11 @@ impl Address {
             return Err(Failure::Usage(format!("'{text}' needs TLS: pass --cacert with the CA to trust, ca.pem of the cluster")));
         }
         Ok(Self { authority: authority.to_owned(), tls })
+    }
+
+    /// Whether nobody on the network can read a request.
+    pub(crate) fn is_confidential(&self) -> bool {
+        self.tls || self.host() == "localhost" || self.host().parse().is_ok_and(|host: IpAddr| host.to_canonical().is_loopback())
     }
 
     /// The pod, by its name in the cluster's own network: `shop-1.shop-peers.prod.svc`.

@@ -8,6 +8,7 @@ use serde_json::json;
 use crate::args::Output;
 use crate::client::Client;
 use crate::failure::Failure;
+use crate::terminal;
 
 const HINT: &str = "hint: a new server needs a few seconds, and all agents must be upgraded. \
     A server with your own certificate is verified with your own CA";
@@ -21,7 +22,7 @@ pub(crate) async fn print(client: &Client, output: Output) -> Result<(), Failure
         return Err(Failure::Refused(format!("no server uses the database CA\n{HINT}")));
     }
     for (address, _) in site.servers.iter().filter(|(_, tls)| tls.database_ca.is_empty()) {
-        eprintln!("regentctl: warning: this CA does not verify the server at {address}\n{HINT}");
+        terminal::note(&format!("regentctl: warning: this CA does not verify the server at {address}\n{HINT}"));
     }
     crate::print(output, &json!({ "certificate": pem }), || pem.clone())
 }

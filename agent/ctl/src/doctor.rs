@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use crate::args::Output;
 use crate::client::Client;
 use crate::failure::Failure;
+use crate::terminal;
 
 pub(crate) const HELP: &str = "Examples:
   regentctl doctor
@@ -41,12 +42,14 @@ pub(crate) struct DoctorArgs {
 
 pub(crate) async fn run(client: &Client, args: &DoctorArgs, output: Output) -> Result<(), Failure> {
     args.bundle.as_deref().map(bundle::check_path).transpose()?;
+    // The bundle's redaction depends on line breaks, and the report's table removes control characters itself.
+    let client = &client.verbatim();
     let facts = gather::facts(client).await;
     let report = checks::run(&facts);
     crate::print(output, &report, || report.text())?;
     if let Some(path) = &args.bundle {
         bundle::write(path, client, &facts, &report).await?;
-        eprintln!("regentctl: wrote the support bundle {}", path.display());
+        terminal::note(&format!("regentctl: wrote the support bundle {}", path.display()));
     }
     let is_denied = |agent: &facts::Agent| matches!(agent.cluster, Err(facts::Missing::Denied(_)));
     match (&facts.cluster, report.status.exit_code()) {

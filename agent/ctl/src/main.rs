@@ -5,6 +5,8 @@
 //!                                                     └──► tables, JSON, or one plain error and an exit code
 //! ```
 
+#![deny(clippy::print_stderr, reason = "`terminal::note` removes control characters")]
+
 mod account;
 mod args;
 mod audit;
@@ -29,6 +31,7 @@ mod secret;
 mod settings;
 mod stop;
 mod tables;
+mod terminal;
 mod token;
 mod tunnels;
 mod upgrade;
@@ -61,7 +64,7 @@ fn main() -> ExitCode {
     }
     if let Command::Manpages { directory } = &args.command {
         let Err(error) = clap_mangen::generate_to(Args::command(), directory) else { return ExitCode::SUCCESS };
-        eprintln!("regentctl: cannot write the man pages to {}: {error}", directory.display());
+        terminal::note(&format!("regentctl: cannot write the man pages to {}: {error}", directory.display()));
         return ExitCode::FAILURE;
     }
     if let Command::Token { command } = &args.command {
@@ -79,14 +82,15 @@ fn main() -> ExitCode {
     };
     let source = connection.source.clone();
     if told {
-        eprintln!("regentctl: {source}");
+        terminal::note(&format!("regentctl: {source}"));
     }
     let is_server = matches!(args.command, Command::Console(_));
+    let client = Client::new(connection, &args);
     let result = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| Failure::Usage(format!("cannot start the runtime: {error}")))
-        .and_then(|runtime| runtime.block_on(until_ended(run(args, Client::new(connection)), is_server)));
+        .and_then(|runtime| runtime.block_on(until_ended(run(args, client), is_server)));
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => report(&failure, (!told).then_some(&source)),
@@ -99,9 +103,12 @@ fn parse() -> Args {
 }
 
 fn report(failure: &Failure, source: Option<&String>) -> ExitCode {
-    eprintln!("regentctl: {}", failure.tagged());
+    terminal::note(&format!("regentctl: {}", failure.tagged()));
+    if let Some(hint) = terminal::details_hint(&failure.to_string()) {
+        terminal::note(hint);
+    }
     if let Some(source) = source {
-        eprintln!("regentctl: {source}");
+        terminal::note(&format!("regentctl: {source}"));
     }
     ExitCode::from(failure.code())
 }
@@ -156,7 +163,7 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
         Command::Audit(selection) => audit::log(&client, &selection, output).await,
         Command::Report(args) => audit::report(&client, &args, output).await,
         Command::Notifications { command } => notifications::run(&client, command, output).await,
-        Command::Console(args) => console::run(client, &args, output).await,
+        Command::Console(args) => console::run(client.verbatim(), &args, output).await,
         Command::Completion { .. } | Command::Manpages { .. } | Command::Token { .. } => Ok(()), // done before there was a client
     }
 }
@@ -165,10 +172,13 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
 fn print(output: Output, value: &impl serde::Serialize, table: impl FnOnce() -> String) -> Result<(), Failure> {
     let text = match output {
         Output::Table => table(),
-        Output::Json => {
-            serde_json::to_string_pretty(value).map_err(|error| Failure::Usage(format!("cannot encode the output: {error}")))?
-        }
+        Output::Json => serde_json::to_string_pretty(value)
+            .map(|text| terminal::json(&text))
+            .map_err(|error| Failure::Usage(format!("cannot encode the output: {error}")))?,
     };
     let _ = writeln!(std::io::stdout(), "{}", text.trim_end());
+    if let Some(hint) = terminal::details_hint(&text).filter(|_| output == Output::Table || std::io::stdout().is_terminal()) {
+        terminal::note(hint);
+    }
     Ok(())
 }

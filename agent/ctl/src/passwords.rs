@@ -14,6 +14,7 @@ use crate::change::confirm;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::secret::Secret;
+use crate::terminal;
 
 /// MySQL's replicas take no longer ones.
 const LENGTH: usize = 32;
@@ -41,9 +42,9 @@ pub(crate) async fn rotate(client: &Client, wish: &NewPasswords, output: Output)
             let text = renewed(&secret.get(name)?);
             secret.set(name, &text);
         }
-        eprintln!(
+        terminal::note(
             "regentctl: the kubelets deliver the new passwords to the members within two minutes; 'regentctl list' shows the \
-             progress"
+             progress",
         );
         return secret.write();
     }

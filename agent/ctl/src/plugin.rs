@@ -21,7 +21,7 @@ const PLACE: [(&str, Option<char>, &str, &str); 3] = [
     ("kubeconfig", None, "FILE", "Use this kubeconfig file"),
 ];
 /// How plain machines are reached: nothing of it is needed here.
-const ELSEWHERE: [&str; 7] = ["address", "config", "token_file", "ca", "cert", "key", "server_name"];
+const ELSEWHERE: [&str; 8] = ["address", "config", "token_file", "token_without_tls", "ca", "cert", "key", "server_name"];
 
 /// Which database, as it was said.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

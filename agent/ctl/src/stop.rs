@@ -17,6 +17,7 @@ use crate::args::{Output, duration};
 use crate::change::confirm;
 use crate::client::Client;
 use crate::failure::Failure;
+use crate::terminal;
 
 const POLL: Duration = Duration::from_millis(200);
 /// How long the archiver gets after a stop, and the replicas after a start.
@@ -116,7 +117,7 @@ async fn follow(
             return Err(Failure::Unknown(format!("not finished in time ({step}). The agents continue: see `regentctl list`")));
         }
         if output == Output::Table && step != shown {
-            eprintln!("{step}");
+            terminal::note(&step);
         }
         shown = step;
         sleep(POLL).await;

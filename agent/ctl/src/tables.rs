@@ -260,7 +260,7 @@ fn number(text: String) -> Cell {
 /// Rows with text that others wrote. Control characters become spaces, so that it cannot drive the terminal.
 pub(crate) fn plain<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
     let mut table = start(&header);
-    table.add_rows(rows.iter().map(|row| row.iter().map(|cell| cell.replace(char::is_control, " "))));
+    table.add_rows(rows.iter().map(|row| row.iter().map(|cell| crate::terminal::line(cell))));
     table.trim_fmt()
 }
 

@@ -12,6 +12,7 @@ use serde_json::json;
 use crate::args::Output;
 use crate::failure::Failure;
 use crate::tables;
+use crate::terminal;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum TokenCommand {
@@ -94,7 +95,7 @@ impl TokenFile {
         let others =
             text.lines().filter(|line| !matches!(NamedToken::parse(line), Ok(Some(token)) if token.identity.name == name));
         write(&path, &others.map(str::to_owned).chain(new.map(ToString::to_string)).map(|line| line + "\n").collect::<String>())?;
-        eprintln!("regentctl: copy {} to every member", self.file.display());
+        terminal::note(&format!("regentctl: copy {} to every member", self.file.display()));
         Ok(())
     }
 }

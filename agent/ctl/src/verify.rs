@@ -16,6 +16,7 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::member::find;
 use crate::tables;
+use crate::terminal;
 
 /// Time between two looks while a comparison is under way.
 const LOOK: Duration = Duration::from_millis(500);
@@ -45,7 +46,7 @@ pub(crate) async fn run(
             .change(Method::POST, "/verify", &json!(requests::Verify { member: only.map(|only| only.to_string()) }))
             .await?;
         for failed in begun["failed"].as_array().into_iter().flatten() {
-            eprintln!("regentctl: {}", failed.as_str().unwrap_or_default());
+            terminal::note(&format!("regentctl: {}", failed.as_str().unwrap_or_default()));
         }
         view = match wait {
             Some(limit) => ended(client, &before, only, limit).await?,

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use crate::args::Output;
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::tables;
+use crate::{tables, terminal};
 
 /// Keys without Enter and without echo, until dropped.
 struct Keys {
@@ -61,8 +61,9 @@ async fn end(keys: Option<&mut Keys>) {
 fn refresh(look: &Result<ClusterView, Failure>, interval: Duration) -> std::io::Result<()> {
     let text = match look {
         Ok(view) => tables::cluster(view),
-        Err(failure) => format!("{failure}\n"),
+        Err(failure) => terminal::lines(&format!("{failure}\n")),
     };
+    let text = format!("{text}{}", terminal::details_hint(&text).unwrap_or_default());
     let mut out = std::io::stdout().lock();
     // Home, each line cleared to its end, the rest of the screen cleared: no flicker.
     write!(out, "\x1b[H{}\x1b[K\n\x1b[Kevery {interval:?}, q quits\x1b[J", text.trim_end().replace('\n', "\x1b[K\n"))?;
@@ -72,16 +73,21 @@ fn refresh(look: &Result<ClusterView, Failure>, interval: Duration) -> std::io::
 fn line(look: &Result<ClusterView, Failure>, last: &mut String, output: Output) -> std::io::Result<()> {
     let text = match look {
         Ok(view) => change(view),
-        Err(failure) => failure.to_string(),
+        Err(failure) => terminal::line(&failure.to_string()),
     };
     if text == *last {
         return Ok(());
     }
     let mut out = std::io::stdout().lock();
     match (output, look) {
-        (Output::Json, Ok(view)) => writeln!(out, "{}", serde_json::json!(view))?,
-        (Output::Json, Err(failure)) => writeln!(out, "{}", serde_json::json!({ "error": failure.to_string() }))?,
+        (Output::Json, Ok(view)) => writeln!(out, "{}", terminal::json(&serde_json::json!(view).to_string()))?,
+        (Output::Json, Err(_)) => writeln!(out, "{}", serde_json::json!({ "error": text }))?,
         (Output::Table, _) => writeln!(out, "{} {text}", jiff::Timestamp::now())?,
+    }
+    if output == Output::Table
+        && let (None, Some(hint)) = (terminal::details_hint(last), terminal::details_hint(&text))
+    {
+        terminal::note(hint);
     }
     *last = text;
     out.flush()

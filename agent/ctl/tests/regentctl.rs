@@ -502,3 +502,37 @@ fn a_new_password_is_in_its_file_before_anybody_hears_of_it_and_the_old_one_has_
     assert_eq!((wish.password.reveal(), wish.keep_s), (written.trim_end(), 86_400));
     assert!(!format!("{actions:?}").contains(written.trim_end()), "no log shows it");
 }
+
+#[test]
+fn details_need_a_valid_token_and_the_status_does_not() {
+    let bench = Bench::new();
+    bench.fake.other(3).with_me(|me| me.why_not = "secret [DiskFull]".to_owned());
+    let (address, file) = (bench.address.to_string(), bench.directory.path().join("tokens"));
+    for (tokens, has_details) in [("", false), ("wrong", false), ("newer\n0123456789abcdef0123", true)] {
+        std::fs::write(&file, tokens).unwrap();
+        let listed = run(bench.directory.path(), &["-a", &address, "--token-file", file.to_str().unwrap(), "list"]);
+        assert!(listed.status.success() && out(&listed).contains("[DiskFull]"), "{listed:?}");
+        assert_eq!((out(&listed).contains("secret"), err(&listed).contains("--token-file")), (has_details, !has_details));
+    }
+}
+
+#[test]
+fn control_characters_in_replies_reach_no_output() {
+    const TEXT: &str = "marker\u{1b}[2J\u{9b}2J\u{7f}\r\nforged";
+    let bench = Bench::new();
+    bench.fake.with(|world| world.refuse = Some(ActError::Conflict(TEXT.replace('\n', ""))));
+    bench.fake.other(3).with_me(|me| {
+        me.warnings = vec![TEXT.to_owned()];
+        me.verify = Some(Box::new(VerifyView { table: Some(TEXT.to_owned()), ..VerifyView::default() }));
+    });
+    for command in ["list", "verify", "pause"] {
+        for format in ["table", "json"] {
+            let done = bench.run(&[command, "-o", format]);
+            let text = out(&done) + &err(&done);
+            let is_clean = |line: &str| !line.contains(char::is_control) && line.contains("marker") == line.contains("forged");
+            assert!(text.contains("marker") && text.split('\n').all(is_clean), "{command} {format}: {text:?}");
+        }
+    }
+    let view: ClusterView = serde_json::from_slice(&bench.run(&["list", "-o", "json"]).stdout).unwrap();
+    assert_eq!(view.members[2].warnings, [TEXT]);
+}

@@ -3,6 +3,8 @@
 //! They have the format of `pg_hba.conf` and `pg_ident.conf`. Regent's own lines precede them ([`crate::postgres`]), so they
 //! cannot admit a client as Regent. Rules that name Regent's accounts are still rejected here, before a server sees them.
 
+pub(crate) mod account_hosts;
+mod addresses;
 mod check;
 mod inherit;
 mod lines;
@@ -12,6 +14,7 @@ use std::path::{Path, PathBuf};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
+pub use account_hosts::account_rule;
 pub use inherit::{Inherited, inherit};
 
 /// More than anybody writes; a request to the supervisor has no room for much more. Bytes.

@@ -1,4 +1,4 @@
-//! Removes row values from a server's error message, because anybody can read a member's status. Pure.
+//! Removes row values from a server's error message, because the role `view` can read a member's status. Pure.
 
 /// A quotation after one of these words is a name. After `error`, it is a nested message.
 const BEFORE_NAMES: &str = "collation column constraint database engine error extension file function in index log plugin relation \

@@ -25,6 +25,7 @@ pub use database::{ApplicationConfig, Database, OtherConfig, Supervisor};
 pub use notifications::{NotificationFormat, NotificationTarget};
 pub use outside::{MoveIn, SiteConfig};
 pub use passwords::read_given;
+use regent_access::Network;
 use regent_core::EngineKind;
 use regent_core::settings::FirstSettings;
 use regent_core::state::Tags;
@@ -93,6 +94,11 @@ pub struct Config {
     /// This member only votes and has no database. Must match its entry in `members`. Default: `false`.
     #[serde(default)]
     pub witness: bool,
+    /// List of the addresses and networks (CIDR) from which the router
+    /// [accepts clients](../security/authentication.md#address-rules). Use the same list on all members, including witnesses.
+    /// Default: all addresses.
+    #[serde(default = "Network::everywhere")]
+    pub router_allow: Vec<Network>,
     /// How long the router holds a new connection while there is no writable primary. Default: `10000`.
     #[serde(default = "default_hold")]
     pub router_hold_ms: u64,

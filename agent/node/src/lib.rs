@@ -2,6 +2,7 @@
 
 #![allow(missing_docs, reason = "internal to the `regent` binary")]
 
+pub mod address_rules;
 pub mod boot;
 pub mod clock;
 pub mod config;

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use regent_access::Network;
 use rustls::pki_types::ServerName;
 
 use crate::postgres::is_custom_setting;
@@ -16,6 +17,9 @@ pub struct Args {
     /// Listen for clients on this address.
     #[arg(long, env = "REGENT_PROXY_LISTEN", value_name = "IP:PORT", default_value = "127.0.0.1:6000")]
     pub(crate) listen: SocketAddr,
+    /// Accept clients only from these addresses or networks, separated by commas.
+    #[arg(long, env = "REGENT_PROXY_ALLOW", value_name = "CIDR", value_delimiter = ',', default_value = "0.0.0.0/0,::/0")]
+    pub(crate) allow: Vec<Network>,
     /// Follow the agents at these API addresses, separated by commas. The proxy learns of other members from them.
     #[arg(long, env = "REGENT_PROXY_AGENT", value_name = "HOST:PORT", required = true, value_delimiter = ',', value_parser = agent)]
     pub(crate) agent: Vec<String>,

@@ -71,9 +71,23 @@ pub(crate) enum Error {
     Unmovable(Cause),
     #[error("{}", .0.detail())]
     Close(Cause),
-    /// The proxy cannot complete a client's login.
+    /// The proxy cannot complete a client's login. The client is told why.
     #[error("{0}")]
-    Login(String),
+    Login(&'static str),
+    #[error("no agent can check the password: {0:#}")]
+    PasswordCheck(anyhow::Error),
+}
+
+impl Error {
+    /// What a client may read before it has logged in. Only the log gets the words of an agent or a server.
+    pub(crate) fn public_message(&self) -> &'static str {
+        match self {
+            Self::Login(why) => why,
+            Self::PasswordCheck(_) => "no agent can check the password: see the proxy's log",
+            Self::ServerGone(_) => "the connection to the server ended: see the proxy's log",
+            _ => "the login failed: see the proxy's log",
+        }
+    }
 }
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use regent_access::address_rules::remote_clients;
 use regent_proxyapi::{DRAIN_BUDGET, LISTED_MAX, REPORT, Report, View, WATCH, WATCH_TIMEOUT, Watch};
 use serde::de::IgnoredAny;
 use tokio::sync::mpsc;
@@ -42,7 +43,9 @@ impl Follower {
     }
 
     async fn watch(self: Arc<Self>, agent: String) {
-        let mut request = Watch { proxy: self.id, name: self.shared.args.name.clone().unwrap_or_else(host_name), seen: None };
+        let args = &self.shared.args;
+        let (name, clients) = (args.name.clone().unwrap_or_else(host_name), remote_clients(args.listen.ip(), args.allow.clone()));
+        let mut request = Watch { proxy: self.id, name, seen: None, clients, address: None };
         let mut last_error = None;
         loop {
             match self.shared.agents.call::<View>(&agent, WATCH, &request, WATCH_TIMEOUT + REQUEST_TIMEOUT).await {

@@ -130,7 +130,7 @@ impl Protocol for Mysql {
         match &result {
             Ok(_) | Err(Error::ClientGone | Error::Rejected { .. }) => {}
             Err(Error::Close(cause)) => client.write_error(&cause.message()),
-            Err(error) => client.write_error(&format!("regent proxy: {error}")),
+            Err(error) => client.write_error(&format!("regent proxy: {}", error.public_message())),
         }
         result
     }

@@ -87,7 +87,7 @@ impl Protocol for Postgres {
         match &result {
             Ok(_) | Err(Error::ClientGone | Error::Rejected { .. }) => {}
             Err(Error::Close(cause)) => Self::write_refusal(&cause.message(), &mut client.output),
-            Err(error) => Self::write_refusal(&format!("regent proxy: {error}"), &mut client.output),
+            Err(error) => Self::write_refusal(&format!("regent proxy: {}", error.public_message()), &mut client.output),
         }
         result
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::BytesMut;
+use regent_access::AllowList;
 use regent_connlimit::{Limiter, Limits, Slot, Yields};
 use regent_core::EngineKind;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -97,8 +98,14 @@ async fn accept_clients(shared: &Arc<Shared>, listener: TcpListener, sessions: &
     let limit = connection_limit(shared.args.max_connections);
     // Only connections that have not logged in give way.
     let limiter = Limiter::new(Limits { all: limit, each: limit, yields: Yields::Oldest });
+    let allowed = AllowList::new(shared.args.allow.clone());
     loop {
         let (stream, from) = accept(&listener).await;
+        if !allowed.admits(from.ip()) {
+            shared.metrics.denied.inc();
+            regent_net::socket::reset(stream);
+            continue;
+        }
         match limiter.enter(from.ip()) {
             Some(slot) => drop(sessions.spawn(serve_client(Arc::clone(shared), Peer::new(Side::Client, stream), from, slot))),
             None => refuse(shared, &stream),

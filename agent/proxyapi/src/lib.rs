@@ -7,8 +7,10 @@ pub mod programs;
 mod verifier;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
+use regent_access::Network;
 use regent_core::{EngineKind, Epoch, MemberId};
 use serde::{Deserialize, Serialize};
 pub use verifier::{Method, Proof, Verifier};
@@ -46,6 +48,12 @@ pub struct Watch {
     pub name: String,
     /// The version that the proxy has.
     pub seen: Option<Version>,
+    /// The clients on other hosts that it admits. An older proxy has no allow list.
+    #[serde(default = "Network::everywhere")]
+    pub clients: Vec<Network>,
+    /// The source of the request, which the agent fills in.
+    #[serde(skip)]
+    pub address: Option<IpAddr>,
 }
 
 /// Orders the views of one agent.

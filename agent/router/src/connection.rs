@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use regent_access::AllowList;
 use regent_connlimit::{Limiter, Seat, Seats, Slot};
 use regent_net::socket::{prepare, reset};
 use regent_net::{DnsCache, Gauged};
@@ -55,6 +56,8 @@ pub(crate) enum Kind {
 /// What all connections of one port share.
 #[derive(Debug)]
 pub(crate) struct Port {
+    /// Shared by both ports.
+    pub(crate) allowed: Arc<AllowList>,
     /// Where the port leads.
     pub(crate) kind: Kind,
     /// The current route.

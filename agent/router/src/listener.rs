@@ -52,6 +52,11 @@ pub(crate) async fn accept(
             }
         };
         port.metrics.total.inc();
+        if !port.allowed.admits(from) {
+            port.metrics.refused(Refusal::NotAllowed);
+            reset(client);
+            continue;
+        }
         let Some(place) = connections.enter(from) else {
             port.metrics.refused(Refusal::TooMany);
             reset(client);

@@ -58,6 +58,8 @@ pub(crate) enum Refusal {
     NoTurn,
     /// It said itself from where it comes, which is the router's to say.
     OwnHeader,
+    /// Its address is outside the allow list.
+    NotAllowed,
 }
 
 // === impl RouterMetrics ===
@@ -101,7 +103,7 @@ impl RouterMetrics {
 
     /// The figures of one port, made at once so that they are zero rather than absent.
     pub(crate) fn port(&self, port: &'static str) -> PortMetrics {
-        let clients = [Refusal::Silent, Refusal::NoTurn, Refusal::OwnHeader];
+        let clients = [Refusal::Silent, Refusal::NoTurn, Refusal::OwnHeader, Refusal::NotAllowed];
         for refusal in [Refusal::NoQuorum, Refusal::TooMany, Refusal::TooManyHeld, Refusal::HoldOver].into_iter().chain(clients) {
             self.refused.with_label_values(&[port, refusal.as_str()]);
         }
@@ -143,6 +145,7 @@ impl Refusal {
             Self::Silent => "silent",
             Self::NoTurn => "no_turn",
             Self::OwnHeader => "own_header",
+            Self::NotAllowed => "not_allowed",
         }
     }
 }

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use prometheus::Registry;
+use regent_access::{AllowList, Network};
 use regent_connlimit::{Limiter, Limits, Seats, Yields};
 use regent_net::DnsCache;
 use tokio::net::TcpListener;
@@ -110,6 +111,20 @@ impl Router {
     /// # Errors
     /// As for [`Self::start`].
     pub fn start_with_dns(options: RouterOptions, registry: &Registry, dns: Arc<DnsCache>) -> Result<Self, RouterError> {
+        Self::start_for_clients(options, registry, dns, Network::everywhere())
+    }
+
+    /// Like [`Self::start_with_dns`], but accepts only clients in these networks.
+    ///
+    /// # Errors
+    /// As for [`Self::start`].
+    pub fn start_for_clients(
+        options: RouterOptions,
+        registry: &Registry,
+        dns: Arc<DnsCache>,
+        clients: Vec<Network>,
+    ) -> Result<Self, RouterError> {
+        let allowed = Arc::new(AllowList::new(clients));
         let metrics = RouterMetrics::register(registry)?;
         let (sender, table) = watch::channel(Arc::new(Table::default()));
         let stop = CancellationToken::new();
@@ -125,6 +140,7 @@ impl Router {
         });
         let port = |kind, name| {
             Arc::new(Port {
+                allowed: Arc::clone(&allowed),
                 kind,
                 table: table.clone(),
                 dns: Arc::clone(&dns),

@@ -4,8 +4,11 @@ pub(crate) mod backend;
 pub(crate) mod lossless;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
+use regent_access::Network;
+use regent_access::address_rules::Forwarder;
 use regent_api::{ActError, ProxySessions};
 use regent_core::{EngineKind, Epoch, MemberId};
 use regent_node::random;
@@ -28,6 +31,8 @@ pub(crate) struct Proxies {
 #[derive(Default)]
 struct Proxy {
     name: String,
+    address: Option<IpAddr>,
+    clients: Vec<Network>,
     open_watches: usize,
     /// Set while no watch is open.
     expires: Option<Instant>,
@@ -65,6 +70,13 @@ impl Proxies {
             view.version.sequence += u64::from(changed);
             changed
         });
+    }
+
+    pub(crate) fn forwarders(&self) -> Vec<Forwarder> {
+        let describe = |proxy: &Proxy| {
+            Forwarder::new(format!("the proxy {}", proxy.name), Vec::from_iter(proxy.address), proxy.clients.clone())
+        };
+        self.registry.borrow().values().filter(|proxy| proxy.is_registered(Instant::now())).map(describe).collect()
     }
 
     pub(crate) fn is_draining(&self) -> bool {
@@ -165,6 +177,7 @@ fn register(registry: &mut BTreeMap<u64, Proxy>, watch: &Watch) -> bool {
     }
     let proxy = registry.entry(watch.proxy).or_default();
     proxy.name = watch.name.chars().take(NAME_MAX).collect();
+    (proxy.address, proxy.clients) = (watch.address, watch.clients.clone());
     proxy.open_watches += 1;
     proxy.expires = None;
     true
@@ -199,7 +212,13 @@ mod tests {
         });
         assert_eq!(proxies.drain(budget).now_or_never(), Some(false));
         let earlier = proxies.view.borrow().clone();
-        let mut watch = pin!(proxies.watch(Watch { proxy: 7, name: "web".to_owned(), seen: Some(earlier.version) }));
+        let mut watch = pin!(proxies.watch(Watch {
+            proxy: 7,
+            name: "web".to_owned(),
+            seen: Some(earlier.version),
+            clients: Vec::new(),
+            address: None
+        }));
         let mut drain = pin!(proxies.drain(budget));
         assert!(watch.as_mut().now_or_never().is_none() && drain.as_mut().now_or_never().is_none());
         let report = |view: &View| proxies.report(Report { proxy: 7, id: view.drain.unwrap().id, ..Report::default() });

@@ -21,11 +21,14 @@ pub(crate) async fn view(config: &Config) -> anyhow::Result<ClusterView> {
         roots.add(ca.certificate)?;
     }
     let roots = Arc::new(roots);
+    // Without the token, the status only lacks its messages.
+    let tokens = config.token_file.as_ref().and_then(|file| apply::read(file).ok()).unwrap_or_default();
+    let request = Request { token: tokens.lines().next().map(str::trim), ..Request::get("/cluster") };
     for member in &config.members {
         let ask = async {
             let tls = protocol::verified(Arc::clone(&roots), MemberId(member.id))?;
             let connection = Connection::open(&member.api, Some(tls)).await?;
-            anyhow::Ok(connection.send(&member.api, Request::get("/cluster")).await?.json::<ClusterView>()?)
+            anyhow::Ok(connection.send(&member.api, request.clone()).await?.json::<ClusterView>()?)
         };
         if let Ok(Ok(view)) = timeout(Duration::from_secs(4), ask).await
             && view.leader.is_some()
@@ -46,7 +49,7 @@ pub(crate) async fn wait(
     loop {
         let why = match view(config).await.map(|view| (obstacle(&view), view)) {
             Ok((None, view)) => return Ok(view),
-            Ok((Some(why), _)) => why,
+            Ok((Some(why), _)) => why.replace(char::is_control, " "),
             Err(error) => error.to_string(),
         };
         if started.elapsed() > limit {

@@ -428,6 +428,7 @@ pub(super) fn regentctl_command(cluster: &Cluster, args: &[&str]) -> Result<Comm
     let program = std::env::current_exe()?.with_file_name("regentctl");
     let addresses: Vec<String> = cluster.members().iter().map(|member| member.api_address()).collect();
     let mut command = Command::new(program);
+    command.arg("--token-without-tls");
     command.arg("--address").arg(addresses.join(",")).arg("--token-file").arg(cluster.token_file()).args(args);
     Ok(command)
 }

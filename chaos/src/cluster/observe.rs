@@ -48,13 +48,18 @@ impl Cluster {
         serde_json::from_slice(&body).with_context(|| format!("read the view of {id}"))
     }
 
-    /// One GET on the API of a member: status and body.
+    /// One GET on the API of a member, with the token: status and body.
     ///
     /// # Errors
     /// When that agent does not answer within 500 ms.
     pub async fn get(&self, id: MemberId, path: &str) -> Result<(u16, Bytes)> {
         let member = self.member(id)?;
-        timeout(LOOK, get_at(SocketAddr::new(member.host, member.ports.api), path))
+        let tokens = std::fs::read_to_string(self.token_file()).context("read the API's token")?;
+        let ask = async {
+            let stream = TcpStream::connect((member.host, member.ports.api)).await?;
+            get_over(stream, &member.api_address(), path, tokens.lines().next()).await
+        };
+        timeout(LOOK, ask)
             .await
             .with_context(|| format!("no answer within {LOOK:?}"))
             .and_then(|answer| answer)
@@ -163,7 +168,7 @@ fn no_answer(errors: &[anyhow::Error]) -> anyhow::Error {
 
 /// One GET on the API of an agent, without a deadline: status and body.
 pub(crate) async fn get_at(address: SocketAddr, path: &str) -> Result<(u16, Bytes)> {
-    get_over(TcpStream::connect(address).await?, &address.to_string(), path).await
+    get_over(TcpStream::connect(address).await?, &address.to_string(), path, None).await
 }
 
 /// The same over a connection that is open.
@@ -171,9 +176,13 @@ pub(crate) async fn get_over(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     host: &str,
     path: &str,
+    token: Option<&str>,
 ) -> Result<(u16, Bytes)> {
-    let request = Request::get(path).header("host", host).body(Full::default())?;
-    let answer = http::exchange(stream, request, ANSWER_MAX).await?;
+    let mut request = Request::get(path).header("host", host);
+    if let Some(token) = token {
+        request = request.header("authorization", format!("Bearer {token}"));
+    }
+    let answer = http::exchange(stream, request.body(Full::default())?, ANSWER_MAX).await?;
     Ok((answer.status, answer.body))
 }
 

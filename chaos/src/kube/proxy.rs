@@ -52,7 +52,7 @@ impl Proxy {
 
     /// One object or list.
     pub(super) async fn get(&self, path: &str) -> Result<Value> {
-        let ask = async { get_over(UnixStream::connect(self.folder.join(SOCKET)).await?, "localhost", path).await };
+        let ask = async { get_over(UnixStream::connect(self.folder.join(SOCKET)).await?, "localhost", path, None).await };
         let answer = timeout(REQUEST, ask).await;
         let (status, body) = answer.with_context(|| format!("{path}: no answer within {REQUEST:?}"))??;
         if status != 200 {

@@ -89,6 +89,7 @@ impl Scene {
     async fn ctl(&self, args: &[&str]) -> Result<String> {
         let addresses: Vec<String> = self.cluster.members().iter().map(|member| member.api_address()).collect();
         let mut command = Command::new(std::env::current_exe()?.with_file_name("regentctl"));
+        command.arg("--token-without-tls");
         command.arg("--address").arg(addresses.join(",")).arg("--token-file").arg(self.cluster.token_file()).args(args);
         tokio::task::spawn_blocking(move || run_shown(command)).await.context("wait for regentctl")?
     }

@@ -62,7 +62,12 @@ pub enum AgentError {
 /// # Errors
 /// See [`AgentError`].
 pub async fn view(host: IpAddr, port: u16, trust: &Trust) -> Result<View, AgentError> {
-    let view = serde_json::from_value(with_serving(read(host, port, trust, "/cluster").await?));
+    detailed_view(host, port, trust, &[]).await
+}
+
+/// The same with its messages, if the agent accepts one of `tokens`.
+pub(crate) async fn detailed_view(host: IpAddr, port: u16, trust: &Trust, tokens: &[String]) -> Result<View, AgentError> {
+    let view = serde_json::from_value(with_serving(read(host, port, trust, "/cluster", tokens).await?));
     view.map(View::as_heard).map_err(|error| AgentError::Broken { address: host.to_string(), why: error.to_string() })
 }
 
@@ -82,7 +87,7 @@ pub(crate) fn with_serving(mut reply: Value) -> Value {
 /// # Errors
 /// See [`AgentError`]; also where there are none.
 pub async fn backups(host: IpAddr, port: u16, trust: &Trust) -> Result<BackupStatus, AgentError> {
-    read(host, port, trust, "/backups").await
+    read(host, port, trust, "/backups", &[]).await
 }
 
 /// How far a restore in place is that the agent at this address was asked for.
@@ -90,11 +95,22 @@ pub async fn backups(host: IpAddr, port: u16, trust: &Trust) -> Result<BackupSta
 /// # Errors
 /// See [`AgentError`]; also where it was never asked for one.
 pub async fn restore(host: IpAddr, port: u16, trust: &Trust) -> Result<RestoreStatus, AgentError> {
-    read(host, port, trust, "/restore").await
+    read(host, port, trust, "/restore", &[]).await
 }
 
-async fn read<T: DeserializeOwned>(host: IpAddr, port: u16, trust: &Trust, path: &str) -> Result<T, AgentError> {
-    let Reply { status, body, .. } = ask((host, port), trust, Request::get(path), CALL_TIMEOUT).await?;
+/// Without a token, or without a CA to verify the agent, the reply has reason codes in place of messages.
+pub(crate) async fn read<T: DeserializeOwned>(
+    host: IpAddr,
+    port: u16,
+    trust: &Trust,
+    path: &str,
+    tokens: &[String],
+) -> Result<T, AgentError> {
+    let Reply { status, body, .. } = if trust.knows() && !tokens.is_empty() {
+        with_token((host, port), trust, Request::get(path), tokens.to_vec(), CALL_TIMEOUT).await?
+    } else {
+        ask((host, port), trust, Request::get(path), CALL_TIMEOUT).await?
+    };
     if !status.is_success() {
         return Err(refused(host, status, &body));
     }
@@ -155,7 +171,7 @@ async fn by_any(
     if status.is_success() { Ok(serde_json::from_slice(&body).unwrap_or_default()) } else { Err(refused(host, status, &body)) }
 }
 
-/// The reply to the first of `tokens` that the agent accepts.
+/// The reply to the first of `tokens` that the agent accepts, or else the public form of a status.
 pub(crate) async fn with_token(
     (host, port): (IpAddr, u16),
     trust: &Trust,
@@ -166,15 +182,15 @@ pub(crate) async fn with_token(
     if !trust.knows() {
         return Err(AgentError::Stranger(host));
     }
-    let mut refusal = refused(host, StatusCode::UNAUTHORIZED, b"there is no token");
+    let mut last = Err(refused(host, StatusCode::UNAUTHORIZED, b"there is no token"));
     for token in tokens {
         let reply = ask((host, port), trust, Request { token: Some(&token), ..request.clone() }, limit).await?;
-        if reply.status != StatusCode::UNAUTHORIZED {
+        if !reply.lacks_credentials() {
             return Ok(reply);
         }
-        refusal = refused(host, reply.status, &reply.body);
+        last = if reply.is_withheld { Ok(reply) } else { Err(refused(host, reply.status, &reply.body)) };
     }
-    Err(refusal)
+    last
 }
 
 fn refused(host: IpAddr, status: StatusCode, body: &[u8]) -> AgentError {

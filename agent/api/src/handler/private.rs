@@ -32,7 +32,7 @@ impl Handler {
                 Err(reply) => *reply,
                 Ok(body) if path == "/journal" => return result_reply(self.record_reported(&record, &body)),
                 Ok(body) if proxy::PATHS.contains(&path) => {
-                    let reply = result_reply(self.answer_proxy(head, path, &body).await);
+                    let reply = result_reply(self.answer_proxy(head, path, &body, &peer).await);
                     // The other requests are frequent, and change nothing.
                     if path != regent_proxyapi::CERTIFICATE || !reply.status().is_success() {
                         return reply;

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use hyper::http::request::Parts;
 use regent_connlimit::{Limiter, Limits, Yields};
-use regent_proxyapi::{CERTIFICATE, LOGIN, REPORT, STORED_PROGRAMS, USER_VARIABLES, WATCH};
+use regent_proxyapi::{CERTIFICATE, LOGIN, REPORT, STORED_PROGRAMS, USER_VARIABLES, WATCH, Watch};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::Handler;
 use super::private::not_joined;
+use crate::auth::Peer;
 use crate::slot::MovableSlot;
 use crate::{ActError, Action, ProxyBackend};
 
@@ -30,9 +31,9 @@ impl ProxyHandler {
         Self { backend, connections, stopped }
     }
 
-    async fn dispatch(&self, path: &str, body: &[u8]) -> Result<Value, ActError> {
+    async fn dispatch(&self, path: &str, body: &[u8], peer: &Peer) -> Result<Value, ActError> {
         Ok(match path {
-            WATCH => json!(self.backend.watch(parse(body)?).await?),
+            WATCH => json!(self.backend.watch(Watch { address: peer.address, ..parse(body)? }).await?),
             LOGIN => json!(self.backend.login(parse(body)?).await?),
             USER_VARIABLES => json!(self.backend.user_variables().await?),
             STORED_PROGRAMS => json!(self.backend.stored_programs().await?),
@@ -46,7 +47,7 @@ impl ProxyHandler {
 }
 
 impl Handler {
-    pub(super) async fn answer_proxy(&self, head: &Parts, path: &str, body: &[u8]) -> Result<Value, ActError> {
+    pub(super) async fn answer_proxy(&self, head: &Parts, path: &str, body: &[u8], peer: &Peer) -> Result<Value, ActError> {
         let proxies = self.proxies.as_ref().ok_or_else(not_joined)?;
         if head.extensions.get::<Arc<MovableSlot>>().is_some_and(|slot| !slot.move_to(&proxies.connections)) {
             return Err(ActError::Unavailable(format!("this agent is busy with {CONNECTIONS_MAX} requests of proxies")));
@@ -54,7 +55,7 @@ impl Handler {
         let mut stopped = proxies.stopped.clone();
         tokio::select! {
             biased;
-            result = proxies.dispatch(path, body) => result,
+            result = proxies.dispatch(path, body, peer) => result,
             _ = stopped.wait_for(|stop| *stop) => Err(ActError::Unavailable("this agent is shutting down".to_owned())),
         }
     }

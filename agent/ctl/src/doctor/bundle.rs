@@ -22,7 +22,7 @@ use crate::failure::Failure;
 use crate::journal::now_ms;
 
 const JOURNAL_MS: u64 = 7 * 86_400_000;
-/// Read without a token, so that a Kubernetes user who may not read the cluster's Secret still gets them.
+/// These need no token, so a Kubernetes user who may not read the cluster's Secret still gets them.
 const PUBLIC: [(&str, &str); 5] = [
     ("status.json", "/patroni"),
     ("cluster.json", "/cluster"),

@@ -1,5 +1,6 @@
 //! Turns facts into findings, without I/O or a clock. A check that lacks a fact returns it as an error, which becomes `unknown`.
 
+mod address_rules;
 mod availability;
 mod backups;
 mod hosts;
@@ -20,13 +21,14 @@ enum Check {
     EachMember(fn(&Facts, &MemberView) -> Verdicts),
 }
 
-const CHECKS: [(&str, Check); 14] = [
+const CHECKS: [(&str, Check); 15] = [
     ("primary", Check::Cluster(availability::primary)),
     ("quorum", Check::Cluster(availability::quorum)),
     ("failover", Check::Cluster(availability::failover)),
     ("timings", Check::Cluster(availability::timings)),
     ("members", Check::EachMember(availability::member)),
     ("ports", Check::EachMember(hosts::ports)),
+    ("addresses", Check::Cluster(address_rules::bypasses)),
     ("clocks", Check::EachMember(hosts::clock)),
     ("clocks", Check::Cluster(hosts::local_clock)),
     ("disks", Check::EachMember(hosts::disk)),
@@ -38,7 +40,7 @@ const CHECKS: [(&str, Check); 14] = [
 ];
 
 /// In a stopped cluster, these checks would only report the stop as a fault of each member.
-const NEED_SERVERS: [&str; 4] = ["failover", "members", "ports", "backups"];
+const NEED_SERVERS: [&str; 5] = ["failover", "members", "ports", "addresses", "backups"];
 
 const START_AGENT: &str = "On its host, read `journalctl -u regent-agent` and start the agent (Kubernetes: `kubectl describe pod`). \
                            If it runs, check the address, the firewall and the certificates.";

@@ -1,5 +1,6 @@
 //! Everything that the checks may look at. A fact that could not be read carries the reason.
 
+use regent_access::address_rules::AddressRules;
 use regent_core::backup::BackupStatus;
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{MemberId, Settings};
@@ -38,6 +39,7 @@ pub(super) struct Agent {
     pub(super) own: Fact<OwnStatus>,
     pub(super) clock: Fact<ClockOffset>,
     pub(super) settings: Fact<Settings>,
+    pub(super) address_rules: Fact<AddressRules>,
     pub(super) backups: Fact<BackupStatus>,
     pub(super) router: Fact<RouterPorts>,
 }

@@ -61,6 +61,7 @@ async fn ask(client: &Client, address: &str, cluster: Fact<Reply>) -> Agent {
         }),
         own: parse(own),
         settings: parse(read(client, "/config").await),
+        address_rules: parse(read(&client.authenticated(), "/address-rules").await),
         backups: parse(read(client, "/backups").await),
         router: parse(read(&client.authenticated(), "/endpoints").await),
         cluster: parse(cluster),

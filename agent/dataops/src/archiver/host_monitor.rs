@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use regent_archive::Agent;
+use regent_core::Reason;
 use regent_core::backup::BackupStatus;
 use regent_core::message::ServerStatus;
 use regent_core::view::{ClusterView, MemberView};
@@ -54,7 +55,9 @@ impl HostMonitor {
         } else if self.report.trouble.is_empty() {
             String::new()
         } else {
-            format!("on the backup host {name}: {}", self.report.trouble)
+            // The archiver has no API token, so it learns only the reason code.
+            let reason = Reason::of(&self.report.trouble).unwrap_or(Reason::BackupFailed);
+            reason.tag(format!("there is a problem on the backup host {name}: `regentctl doctor` shows it"))
         }
     }
 }

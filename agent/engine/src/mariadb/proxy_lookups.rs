@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use regent_access::address_rules::Rule;
 use regent_proxyapi::programs::Definition;
 use regent_proxyapi::{Method, UserVariables, Verifier};
 use serde_json::Value;
 
 use super::Mariadb;
 use crate::EngineError;
+use crate::client_rules::account_hosts;
 use crate::mysql_family::session::{Call, Row, Session, identifier, literal};
 use crate::mysql_family::stored_programs::{self, Catalog, TRIGGERS, VIEWS};
 use crate::traits::ProxyLookups;
@@ -46,6 +48,13 @@ impl ProxyLookups for Mariadb {
             definitions.push(Definition::new("DEFAULT", table.text("table_name"), defaults.as_deref()));
         }
         Ok(Some(definitions))
+    }
+
+    async fn account_rules(&self, deadline: Duration) -> Result<Vec<Rule>, EngineError> {
+        // Depending on the version, a JSON boolean is read as `1` or `true`.
+        let is_locked =
+            "(JSON_VALUE(Priv, '$.account_locked') IN ('1', 'true') OR JSON_VALUE(Priv, '$.is_role') IN ('1', 'true'))";
+        account_hosts::read(&self.lookups, "mysql.global_priv", is_locked, deadline).await
     }
 
     async fn user_variables(&self, _deadline: Duration) -> Result<Option<UserVariables>, EngineError> {

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use regent_access::address_rules::Rule;
 use regent_proxyapi::programs::Definition;
 use regent_proxyapi::{Method, UserVariables, Verifier};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::Mysql;
+use crate::client_rules::account_hosts;
 use crate::mysql_family::session::{Call, literal};
 use crate::mysql_family::stored_programs::{self, Catalog, TRIGGERS, VIEWS};
 use crate::traits::ProxyLookups;
@@ -45,6 +47,10 @@ impl ProxyLookups for Mysql {
         let call = Call::new("list stored programs", deadline);
         let rows = self.lookups.lock(&call).await?.rows(&call, &stored_programs::query(&[ROUTINES, TRIGGERS, VIEWS])).await?;
         Ok(Some(rows.iter().map(stored_programs::definition).collect()))
+    }
+
+    async fn account_rules(&self, deadline: Duration) -> Result<Vec<Rule>, EngineError> {
+        account_hosts::read(&self.lookups, "mysql.user", "account_locked = 'Y'", deadline).await
     }
 
     async fn user_variables(&self, deadline: Duration) -> Result<Option<UserVariables>, EngineError> {

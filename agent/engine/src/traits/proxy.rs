@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use regent_access::address_rules::Rule;
 use regent_proxyapi::programs::Definition;
 use regent_proxyapi::{Method, UserVariables, Verifier};
 
@@ -16,6 +17,14 @@ pub trait ProxyLookups: Send + Sync {
     /// # Errors
     /// As [`crate::traits::Health::status`].
     async fn verifiers(&self, user: &str, method: Method, deadline: Duration) -> Result<Vec<Verifier>, EngineError>;
+
+    /// The hosts from which each account may log in. Empty on PostgreSQL, where accounts have no host.
+    ///
+    /// # Errors
+    /// As [`crate::traits::Health::status`].
+    async fn account_rules(&self, _deadline: Duration) -> Result<Vec<Rule>, EngineError> {
+        Ok(Vec::new())
+    }
 
     /// The names of each session's user variables. `None` except on MySQL, where a session cannot list its own.
     ///

@@ -19,6 +19,9 @@ impl Config {
         if !(0.0..=50.0).contains(&self.verify_percent) {
             return Err(format!("verify_percent: must be from 0 (off) to 50, not {}", self.verify_percent));
         }
+        if self.router_allow.is_empty() {
+            return Err("router_allow: list at least one network, or remove the setting to accept all clients".to_owned());
+        }
         if self.tell_client_addresses && self.engine != EngineKind::Mariadb {
             return Err(format!(
                 "tell_client_addresses: {} does not support the PROXY protocol: remove the setting",

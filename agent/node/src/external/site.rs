@@ -46,6 +46,7 @@ const ANSWERS: Duration = Duration::from_secs(1);
 const CHANGES: Duration = Duration::from_secs(5);
 /// The same where the primary stops for it (PostgreSQL).
 const STOPS: Duration = Duration::from_secs(12);
+const TOKEN_TIMEOUT: Duration = Duration::from_millis(200);
 const LOOK_AGAIN: Duration = Duration::from_millis(30);
 /// Who has heard nothing for so long may have missed one of the primaries there.
 const UNHEARD: Duration = Duration::from_secs(10);
@@ -141,8 +142,8 @@ impl Site {
         let asked = self.api.iter().map(|api| async move {
             let told = async {
                 // By its own word: it may be known by another address here than there.
-                let own: Value = self.get(api, "/patroni").await?;
-                let reply = self.send(api, Request::get("/cluster")).await?;
+                let own: Value = self.send(api, Request::get("/patroni")).await?.json()?;
+                let reply = self.read_status(api, "/cluster").await?;
                 let theirs = reply.date.and_then(|date| u64::try_from(date.as_millisecond()).ok());
                 let clock_offset_ms = theirs.map_or(0, |theirs| standby::clock_offset_ms(theirs, clock::wall_ms()));
                 anyhow::Ok((own["regent"]["leader"] == true, reply.json::<ClusterView>()?, clock_offset_ms))
@@ -331,13 +332,24 @@ impl Site {
     }
 
     async fn get<T: DeserializeOwned>(&self, api: &str, path: &str) -> anyhow::Result<T> {
-        self.send(api, Request::get(path)).await?.json().context("the answer is not understood")
+        self.read_status(api, path).await?.json().context("the answer is not understood")
+    }
+
+    /// The token only adds the messages, so an unreadable file must not make the other site look unreachable.
+    async fn read_status(&self, api: &str, path: &str) -> anyhow::Result<Reply> {
+        let token = timeout(TOKEN_TIMEOUT, self.token()).await.ok().and_then(Result::ok);
+        self.send(api, Request { token: token.as_deref(), ..Request::get(path) }).await
+    }
+
+    async fn token(&self) -> anyhow::Result<String> {
+        let tokens = tokio::fs::read_to_string(&self.token_file).await;
+        let tokens = tokens.with_context(|| format!("read {}", self.token_file.display()))?;
+        Ok(tokens.lines().next().unwrap_or_default().trim().to_owned())
     }
 
     async fn post(&self, api: &str, path: &str, body: &Value) -> anyhow::Result<Value> {
-        let tokens = tokio::fs::read_to_string(&self.token_file).await;
-        let tokens = tokens.with_context(|| format!("read {}", self.token_file.display()))?;
-        let request = Request { method: Method::POST, path, token: tokens.lines().next().map(str::trim), body: Some(body) };
+        let token = self.token().await?;
+        let request = Request { method: Method::POST, path, token: Some(&token), body: Some(body) };
         Ok(self.send(api, request).await?.json()?)
     }
 

@@ -34,7 +34,7 @@ impl Credential {
             (Self::Password(password), NATIVE_PASSWORD) => scramble_native(nonce, password).map(Vec::from).unwrap_or_default(),
             (Self::Password(password), CACHING_SHA2) => scramble_sha256(nonce, password).map(Vec::from).unwrap_or_default(),
             (Self::Password(password), SHA256_PASSWORD | CLEAR_PASSWORD) => [&password[..], &[0]].concat(),
-            _ => return Err(Error::Login("the server asks for a password that the proxy has not seen".to_owned())),
+            _ => return Err(Error::Login("the server asks for a password that the proxy has not seen")),
         }))
     }
 }

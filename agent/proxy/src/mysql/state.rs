@@ -148,7 +148,7 @@ impl State {
             identity = Identity::read(connection).await?;
         }
         if identity != self.identity {
-            return Err(Error::Login("the account, role or database differs on the new primary".to_owned()));
+            return Err(Error::Login("the account, role or database differs on the new primary"));
         }
         tracker.ledger.moved();
         Ok(())

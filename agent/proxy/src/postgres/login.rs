@@ -65,9 +65,7 @@ pub(super) async fn authenticate_client(
                 Some(bridge_scram(shared, client, server, user, binding.as_deref()).await?)
             }
             _ => {
-                return Err(Error::Login(
-                    "this account's authentication method is not supported: connect to a router".to_owned(),
-                ));
+                return Err(Error::Login("this account's authentication method is not supported: connect to a router"));
             }
         };
     }
@@ -88,7 +86,7 @@ pub(super) async fn authenticate_again(server: &mut Peer, credential: &Credentia
                 let exchange = begin_scram(server, unseen).await?;
                 finish_scram(server, &exchange, key, verifier, unseen).await?;
             }
-            _ => return Err(Error::Login("the server asks for another authentication method than before".to_owned())),
+            _ => return Err(Error::Login("the server asks for another authentication method than before")),
         }
     }
 }
@@ -152,13 +150,13 @@ async fn finish_scram(
     let expected = scram::server_final(verifier, exchange.auth_message.as_bytes());
     match read_request(server, to_client).await? {
         Message::AuthenticationSaslFinal(body) if body.data() == expected.as_bytes() => Ok(()),
-        _ => Err(Error::Login("the server does not know the account's verifier".to_owned())),
+        _ => Err(Error::Login("the server does not know the account's verifier")),
     }
 }
 
 async fn recover_key(shared: &Shared, user: &str, proof: Proof) -> Result<Option<(Secret, Verifier)>> {
     let recovered = shared.agents.recover_key(&shared.route(), user, proof).await;
-    recovered.map_err(|error| Error::Login(format!("no agent can check the password: {error:#}")))
+    recovered.map_err(Error::PasswordCheck)
 }
 
 async fn relay_password(client: &mut Peer, server: &mut Peer, code: u32, salt: &[u8]) -> Result<Secret> {

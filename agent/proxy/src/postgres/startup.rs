@@ -83,7 +83,7 @@ pub(super) async fn send(server: &mut Peer, target: &Target, packet: &[u8], use_
     if use_tls {
         frontend::ssl_request(&mut server.output);
         if server.read_unbuffered(1).await?[..] != *b"S" {
-            return Err(Error::Login("the server refuses TLS".to_owned()));
+            return Err(Error::Login("the server refuses TLS"));
         }
         tls::connect(server, &target.trust).await?;
     }

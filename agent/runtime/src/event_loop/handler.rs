@@ -52,7 +52,7 @@ impl Handler {
 impl PeerHandler for Handler {
     async fn handle(&self, from: MemberId, request: PeerRequest) -> PeerReply {
         let forged = |who: MemberId| PeerReply::Failed(format!("{from} sent a message as {who}"));
-        match request {
+        let reply = match request {
             PeerRequest::Renew(renew) if renew.from != from => forged(renew.from),
             PeerRequest::Notice(notice) if notice.from != from => forged(notice.from),
             PeerRequest::Announce(announce) if announce.primary != from => forged(announce.primary),
@@ -99,6 +99,13 @@ impl PeerHandler for Handler {
             PeerRequest::Passwords { nonce, proof } => passwords::answer(&self.shared, self.engine.as_ref(), nonce, &proof).await,
             PeerRequest::DatabaseCa => database_ca::answer(&self.shared, from).await,
             PeerRequest::Propose(_) => PeerReply::Failed("proposals are handled by the Raft layer".to_owned()),
+        };
+        let is_removed = || self.shared.consensus().state().borrow().state.is_spent(from);
+        // These are the only replies, besides the refusal to join, that the peer port gives a removed member.
+        if matches!(reply, PeerReply::Member(_) | PeerReply::Cluster(_)) && is_removed() {
+            regent_api::without_details(reply)
+        } else {
+            reply
         }
     }
 

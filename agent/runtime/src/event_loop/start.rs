@@ -134,7 +134,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
     let api = {
         let _traffic = traffic.enter();
         let certificates = ApiCertificates::of_member(place.tls.clone(), consensus.state());
-        let diagnostics = AgentDiagnostics::start(&config, &shared, engine.as_deref(), &journal, traffic);
+        let diagnostics = AgentDiagnostics::start(&config, &shared, engine.as_ref(), &journal, traffic);
         let proxies = Arc::new(AgentProxyBackend::new(Arc::clone(&shared), engine.clone()));
         backend::serve(&config, certificates, backend, figures, Some(diagnostics), Some(proxies))?
     };
@@ -304,7 +304,7 @@ fn start_router(
         max_held: HELD_MAX,
         tells_origins: config.tell_client_addresses,
     };
-    Ok(Router::start_with_dns(options, registry, dns)?)
+    Ok(Router::start_for_clients(options, registry, dns, config.router_allow.clone())?)
 }
 
 /// A forwarded client takes two open files; the usual limit is 1024 until a process asks for more.

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use regent_api::{ActError, Diagnostics, Topic};
 use regent_engine::traits::DatabaseEngine;
 use regent_journal::Request;
+use regent_node::address_rules;
 use regent_node::config::Config;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
@@ -19,6 +20,8 @@ use crate::shared::Shared;
 
 pub(crate) struct AgentDiagnostics {
     config: Arc<Config>,
+    shared: Arc<Shared>,
+    engine: Option<Arc<dyn DatabaseEngine>>,
     journal: Arc<Journal>,
     notifiers: Vec<Arc<Notifier>>,
     sampler: Option<Arc<Sampler>>,
@@ -29,14 +32,15 @@ impl AgentDiagnostics {
     pub(crate) fn start(
         config: &Arc<Config>,
         shared: &Arc<Shared>,
-        engine: Option<&dyn DatabaseEngine>,
+        engine: Option<&Arc<dyn DatabaseEngine>>,
         journal: &Arc<Journal>,
         traffic: &Handle,
     ) -> Arc<dyn Diagnostics> {
         let notifiers = Notifier::start_all(config, journal, traffic);
         let sampler = engine.filter(|_| config.performance).map(|engine| Sampler::start(engine.profiler(), shared, traffic));
         let inspector = Inspector::new(shared);
-        Arc::new(Self { config: Arc::clone(config), journal: Arc::clone(journal), notifiers, sampler, inspector })
+        let (config, shared, journal) = (Arc::clone(config), Arc::clone(shared), Arc::clone(journal));
+        Arc::new(Self { config, shared, engine: engine.cloned(), journal, notifiers, sampler, inspector })
     }
 
     fn endpoints(&self) -> Value {
@@ -71,6 +75,11 @@ impl Diagnostics for AgentDiagnostics {
             Topic::ServerLog => self.inspector.log().await.map(lines),
             Topic::Resources => self.inspector.resources().await,
             Topic::Endpoints => Ok(self.endpoints()),
+            Topic::AddressRules => {
+                let mut found = address_rules::collect(&self.config, self.shared.me, self.engine.as_deref()).await;
+                found.forwarders.extend(self.shared.proxies.forwarders());
+                Ok(json!(found))
+            }
             Topic::Notifications => Ok(self.notifiers.iter().map(|notifier| json!(notifier.status())).collect()),
         }
     }

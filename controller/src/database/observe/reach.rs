@@ -10,6 +10,7 @@ use kube::ResourceExt as _;
 use regent_client::{Method, Reply, Request, StatusCode};
 use regent_core::backup::BackupStatus;
 use regent_journal::Reported;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::text;
@@ -41,7 +42,7 @@ impl Reach {
     /// All agents are asked together: one that is silent costs no more than its own deadline.
     pub(super) async fn view(&self) -> Option<View> {
         let answers = self.addresses.iter().map(|(pod, address)| async move {
-            match agents::view(*address, self.port, &self.trust).await {
+            match agents::detailed_view(*address, self.port, &self.trust, &self.tokens).await {
                 Ok(view) => Some((pod.clone(), view)),
                 Err(error) => {
                     tracing::debug!(%error, pod, "an agent does not answer");
@@ -53,15 +54,14 @@ impl Reach {
     }
 
     pub(super) async fn backups(&self, pod: &str) -> Option<BackupStatus> {
-        let told = agents::backups(*self.addresses.get(pod)?, self.port, &self.trust).await;
+        let told = self.read(*self.addresses.get(pod)?, "/backups").await;
         told.inspect_err(|error| tracing::debug!(%error, pod, "an agent does not report its backup status")).ok()
     }
 
     /// What each agent that answers says of restores.
     pub(super) async fn restores(&self) -> BTreeMap<String, restore::Told> {
         let answers = self.addresses.iter().map(|(pod, address)| async move {
-            let (status, backups) =
-                join(agents::restore(*address, self.port, &self.trust), agents::backups(*address, self.port, &self.trust)).await;
+            let (status, backups) = join(self.read(*address, "/restore"), self.read::<BackupStatus>(*address, "/backups")).await;
             let status = match status {
                 Err(AgentError::Refused { status: StatusCode::NOT_FOUND, .. }) => Some(restore::Told::never()),
                 told => told.ok(),
@@ -92,6 +92,10 @@ impl Reach {
         let request = Request { method: Method::POST, body: Some(&body), ..Request::get("/journal") };
         let replies = join_all(self.addresses.keys().map(|pod| self.send(pod, request.clone(), agents::CALL_TIMEOUT))).await;
         replies.iter().flatten().any(|reply| reply.status.is_success())
+    }
+
+    async fn read<T: DeserializeOwned>(&self, address: IpAddr, path: &str) -> Result<T, AgentError> {
+        agents::read(address, self.port, &self.trust, path, &self.tokens).await
     }
 
     fn address(&self, pod: &str) -> Result<IpAddr, AgentError> {

@@ -51,6 +51,7 @@ fn cluster(change: impl FnOnce(&mut ClusterView)) -> Facts {
         own: Ok(OwnStatus { member: member.clone(), build: Build { version: "1.0.0".to_owned() } }),
         clock: Ok(ClockOffset::default()),
         settings: Ok(Settings::default().with_stall_tolerance(5000)),
+        address_rules: Ok(serde_json::from_str(r#"{"rules": [], "forwarders": []}"#).unwrap()),
         backups: Ok(backups.clone()),
         router: Ok(RouterPorts::default()),
     };
@@ -109,8 +110,8 @@ fn two_servers_and_a_witness_survive_a_loss_unless_durability_is_strict() {
 
 #[test]
 fn the_leaders_last_report_of_a_silent_or_replaced_member_passes_no_check() {
-    let unknown = "Unknown quorum, Unknown failover, Unknown members m3, Unknown clocks m3, Unknown disks m3, Unknown versions m3, \
-                   Unknown certificates m3, Unknown backups m3";
+    let unknown = "Unknown quorum, Unknown failover, Unknown members m3, Unknown addresses, Unknown clocks m3, Unknown disks m3, \
+                   Unknown versions m3, Unknown certificates m3, Unknown backups m3";
     assert_problems(&agents(|agents| agents.truncate(2)), unknown);
     let foreign = agents(|agents| agents[2].cluster.as_mut().unwrap().cluster_id = "other".to_owned());
     assert_problems(&foreign, &format!("Failed members, {unknown}"));

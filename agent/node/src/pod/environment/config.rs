@@ -112,6 +112,7 @@ impl Environment {
             settings: self.settings.clone(),
             tags: Tags::default(),
             witness: false,
+            router_allow: regent_access::Network::everywhere(),
             router_hold_ms: ROUTER_HOLD_MS,
             drain_ms: drain_ms(self.proxies_sync_seconds),
             tell_client_addresses: false,

@@ -1,0 +1,97 @@
+//! Requests that need no credentials. Whatever comes from the agent passes through an [`Audience`].
+
+use std::time::Duration;
+
+use hyper::body::Bytes;
+use hyper::header::HeaderValue;
+use hyper::{HeaderMap, StatusCode};
+use prometheus::TextEncoder;
+use regent_access::Role;
+use serde::Serialize;
+use tokio::time::timeout;
+
+use super::Handler;
+use crate::audience::Audience;
+use crate::auth::Peer;
+use crate::body::{Reply, error_reply, reply};
+use crate::health::Check;
+use crate::query::Query;
+use crate::{config, patroni};
+
+pub(super) const PATHS: [&str; 8] = ["/patroni", "/cluster", "/history", "/config", "/metrics", "/backups", "/restore", "/site"];
+
+const NO_BACKUPS: &str =
+    "this member takes no backups: its configuration has no `backup` section, or `regent archive` is not running on it";
+/// The status must stay readable while the disk with the token files hangs.
+const TOKEN_TIMEOUT: Duration = Duration::from_millis(500);
+
+impl Handler {
+    /// Ignores credentials, because a health check must not wait for the token files.
+    pub(super) fn check(&self, check: Check, query: &Query, with_body: bool) -> Reply {
+        let (member, cluster) = (self.backend.member(), self.backend.glance());
+        let status = match check.passes(&member, &cluster, self.backend.alive(), query) {
+            Ok(true) => StatusCode::OK,
+            Ok(false) => StatusCode::SERVICE_UNAVAILABLE,
+            Err(error) => return error_reply(StatusCode::BAD_REQUEST, &error.to_string()),
+        };
+        if !with_body {
+            return reply(status, "application/json", Bytes::new());
+        }
+        let mut reply = json(Audience::Anonymous, "/patroni", &patroni::member(&member, &cluster, &self.backend.server()));
+        *reply.status_mut() = status;
+        reply
+    }
+
+    /// Wrong credentials count as none, so a stale token does not blind a monitoring system.
+    pub(super) async fn public(&self, path: &str, headers: &HeaderMap, peer: Peer) -> Reply {
+        let caller = timeout(TOKEN_TIMEOUT, self.guard.check(peer, headers)).await;
+        if matches!(caller, Ok(Ok(caller)) if caller.role >= Role::View) {
+            return self.read(path, Audience::Authenticated).await;
+        }
+        let mut reply = self.read(path, Audience::Anonymous).await;
+        reply.headers_mut().insert("regent-details", HeaderValue::from_static("withheld"));
+        reply
+    }
+
+    async fn read(&self, path: &str, audience: Audience) -> Reply {
+        let backend = &self.backend;
+        let cluster = match path {
+            "/cluster" => backend.told_cluster().await,
+            "/history" | "/patroni" => backend.cluster(),
+            _ => backend.glance(),
+        };
+        match path {
+            "/patroni" => json(audience, path, &patroni::member(&backend.member(), &cluster, &backend.server())),
+            "/cluster" => json(audience, path, &patroni::cluster_with_history(cluster)),
+            "/history" => json(audience, path, &cluster.history),
+            "/site" => json(audience, path, &backend.site()),
+            "/config" => json(audience, path, &config::shown(&backend.settings())),
+            "/backups" => match backend.backups().await {
+                Some(status) => json(audience, path, &status),
+                None => error_reply(StatusCode::NOT_FOUND, NO_BACKUPS),
+            },
+            "/restore" => match backend.restore().await {
+                Ok(Some(status)) => json(audience, path, &status),
+                Ok(None) => error_reply(StatusCode::NOT_FOUND, "no restore was requested on this member"),
+                Err(error) => error_reply(super::act_error(&error).status(), &audience.message(&error.to_string())),
+            },
+            _ => {
+                self.metrics.backup.observe(backend.backups().await.as_ref());
+                self.metrics.observe(&backend.member(), &cluster);
+                let text = TextEncoder::new().encode_to_string(&audience.metrics(self.metrics.gather()));
+                encoded(audience, prometheus::TEXT_FORMAT, text)
+            }
+        }
+    }
+}
+
+fn json(audience: Audience, path: &str, value: &impl Serialize) -> Reply {
+    encoded(audience, "application/json", audience.json(path, value))
+}
+
+fn encoded(audience: Audience, media: &'static str, body: Result<impl Into<Bytes>, impl ToString>) -> Reply {
+    match body {
+        Ok(body) => reply(StatusCode::OK, media, body),
+        Err(error) => error_reply(StatusCode::INTERNAL_SERVER_ERROR, &audience.message(&error.to_string())),
+    }
+}

@@ -1,0 +1,68 @@
+//! Translates the hosts of MySQL and MariaDB accounts into engine-neutral address rules.
+
+use std::time::Duration;
+
+use regent_access::Network;
+use regent_access::address_rules::{Names, Rule};
+
+use crate::EngineError;
+use crate::mysql_family::session::{Call, PersistentConnection};
+
+/// The rule of one account.
+#[must_use]
+pub fn account_rule(user: &str, host: &str, is_locked: bool) -> Rule {
+    let is_open = matches!(host, "%" | "");
+    let networks = if is_open { Some(Network::everywhere()) } else { network(host).map(|one| vec![one]) };
+    // Privileges are not compared. An account for certain hosts beside one for all hosts presumably has different ones.
+    let terms = (!is_locked).then_some(usize::from(is_open));
+    let name = format!("the account '{}'@'{}'", user.escape_debug(), host.escape_debug());
+    Rule::new(name, vec![if user.is_empty() { Names::All } else { Names::Only(vec![user.to_owned()]) }], networks, terms)
+}
+
+/// Reads the accounts that TCP clients can use, except Regent's. `is_locked` is a condition on a row of `table`.
+pub(crate) async fn read(
+    connection: &PersistentConnection,
+    table: &str,
+    is_locked: &str,
+    deadline: Duration,
+) -> Result<Vec<Rule>, EngineError> {
+    let call = Call::new("list the accounts' hosts", deadline);
+    // Roughly the server's order: the most specific host first.
+    let sql = format!(
+        "SELECT User AS name, Host AS host, {is_locked} AS is_locked, @@skip_name_resolve AS numeric_only FROM {table} \
+         WHERE Host <> 'localhost' AND User NOT REGEXP '^regent(_clone|_check|_m[0-9]+)?$' \
+         ORDER BY Host IN ('%', ''), INSTR(Host, '%') > 0, INSTR(Host, '%') DESC, INSTR(Host, '/') > 0, User = '', User"
+    );
+    let rows = connection.lock(&call).await?.rows(&call, &sql).await?;
+    let usable = rows.iter().filter(|row| !(row.flag("numeric_only") && is_host_name(row.text("host"))));
+    Ok(usable.map(|row| account_rule(row.text("name"), row.text("host"), row.flag("is_locked"))).collect())
+}
+
+fn is_host_name(host: &str) -> bool {
+    !host.contains(':') && host.contains(char::is_alphabetic)
+}
+
+/// Also reads `10.1.%` and `10.1.%.%`.
+fn network(host: &str) -> Option<Network> {
+    let prefix = host.trim_end_matches(".%");
+    if prefix == host {
+        return Network::from_rule(host);
+    }
+    let octets = prefix.split('.').count();
+    Network::from_rule(&format!("{prefix}{}/{}", ".0".repeat(4_usize.checked_sub(octets)?), octets * 8))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_patterns_become_networks() {
+        for host in ["10.1.%", "10.1.%.%", "10.1.0.0/16", "10.1.0.0/255.255.0.0"] {
+            assert_eq!(network(host), "10.1.0.0/16".parse().ok(), "{host}");
+        }
+        for host in ["10.1%", "10.%.0.1", "%.example.org", "10.1.2._", "1.2.3.4.5.%", "fd00:%"] {
+            assert_eq!(network(host), None, "{host}");
+        }
+    }
+}
