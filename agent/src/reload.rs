@@ -23,11 +23,13 @@ use regent_core::Reason;
 use regent_core::message::{Role, ServerStatus};
 use regent_core::view::ClusterView;
 use regent_node::config::Config;
+use regent_sys::fs;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
+const SOCKET: &str = "reload.sock";
 /// The two requests, and the answer unless it is an error message.
 const CHECK: u8 = b'c';
 const RELOAD: u8 = b'r';
@@ -107,13 +109,17 @@ async fn reload(args: &Args, config: &Config) -> anyhow::Result<&'static str> {
 }
 
 async fn connect(config: &Config) -> std::io::Result<UnixStream> {
+    // Root runs this in a directory of the agent's user. Its pinned path is short, too.
+    if fs::is_root() {
+        return UnixStream::connect(&fs::pin(config.directory.join(SOCKET))?).await;
+    }
     let directory = File::open(&config.directory)?;
     UnixStream::connect(socket_in(&directory)).await
 }
 
 /// The directory's own path may exceed the 108 bytes of a socket address.
 fn socket_in(directory: &File) -> String {
-    format!("/proc/self/fd/{}/reload.sock", directory.as_raw_fd())
+    format!("/proc/self/fd/{}/{SOCKET}", directory.as_raw_fd())
 }
 
 fn runs_replaced_binary(pid: i32) -> bool {

@@ -10,6 +10,7 @@ use regent_archive::{Founding, Manifest, Place, Store, StoreSettings};
 use regent_core::EngineKind;
 use tempfile::TempDir;
 
+const ONE: &str = "11111111-1111-4111-8111-111111111111";
 /// Both parts of a key of `age`.
 const SECRET: &str = "AGE-SECRET-KEY-1GQ9778VQXMMJVE8SK7J6VT8UJ4HDQAJUVSFCWCM02D8GEWQ72PVQ2Y5J33";
 const PUBLIC: &str = "age1t7rxyev2z3rw82stdlrrepyc39nvn86l5078zqkf5uasdy86jp6svpy7pa";
@@ -37,7 +38,7 @@ impl World {
         fs::write(base.join("mariadbd"), "#!/bin/sh\necho 'mariadbd  Ver 11.8.2-MariaDB'\n").expect("a program");
         fs::set_permissions(base.join("mariadbd"), PermissionsExt::from_mode(0o755)).expect("a mode");
         let world = Self { made: "2026-11-21T10:00:00Z".parse().expect("an instant"), dir };
-        world.back_up("one", None);
+        world.back_up(ONE, None);
         world
     }
 
@@ -154,8 +155,8 @@ fn a_wish_is_answered_before_anything_is_touched() {
 fn a_backup_that_lacks_a_part_gives_way_to_an_older_one_and_is_named() {
     let mut world = World::new();
     world.made = "2026-11-22T10:00:00Z".parse().expect("an instant");
-    world.add_base("one");
-    let bases = world.path("store/shop/one/base");
+    world.add_base(ONE);
+    let bases = world.path(&format!("store/shop/{ONE}/base"));
     let lose = |day: &str| {
         let is_of_day = |name: &String| fs::read_to_string(bases.join(name).join("manifest.json")).expect("read").contains(day);
         let name = names(&bases).into_iter().find(is_of_day).expect("a base");
@@ -177,15 +178,18 @@ fn another_cluster_of_the_same_name_is_restored_only_by_its_identity() {
     let world = World::new();
     world.back_up("two", None);
     let latest = ["--latest", "--dry-run"];
-    world.refused(&latest, &["more than one backup history", "[TargetAmbiguous]", "--founding", "one (since", "two (since"]);
+    world.refused(
+        &latest,
+        &["more than one backup history", "[TargetAmbiguous]", "--founding", &format!("{ONE} (since"), "two (since"],
+    );
     let (good, said) = world.run("mariadb", &["--latest", "--dry-run", "--founding=two"]);
     assert!(good && said.contains("history  two"), "{said}");
     // What lies on this member says whose it is.
     fs::create_dir(world.path("data/db")).expect("a data directory");
-    fs::write(world.path("data/db/.regent-cluster"), "one\n").expect("written");
+    fs::write(world.path("data/db/.regent-cluster"), ONE).expect("written");
     world.refused(&latest, &["the restore would fail", "--in-place"]);
     let (good, said) = world.run("mariadb", &["--latest", "--dry-run", "--in-place"]);
-    assert!(good && said.contains("history  one"), "{said}");
+    assert!(good && said.contains(&format!("history  {ONE}")), "{said}");
     world.refused(&["--at", "2026-11-20T10:00:00Z"], &["nearest restorable time", "--founding", "two (since"]);
 }
 

@@ -22,6 +22,7 @@ CRATES = [
 CLIENTS = dict.fromkeys(("ctl", "controller"), ("access", "client", "certs", "console", "core", "journal", "proxyapi", "sys"))
 # The modules of `dataops`, by the same rule.
 FEATURES = [
+    "server_user",
     "available_memory command free_space progress server_version postgres_binaries",
     "scratch server_cache",
     "backup dispose journal migrate",

@@ -3,13 +3,13 @@
 //! The result is exactly what must be replayed: a binlog ends after the last wanted transaction, and WAL is zeroed after it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, OpenOptions};
 use std::io::Read as _;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use regent_core::position::{Lsn, Position, WalPosition};
 use regent_core::{EngineKind, Reason};
+use regent_sys::fs::{self, File, OpenOptions};
 
 use crate::catalogue::{Plan, Wish};
 use crate::error::Error;
@@ -107,7 +107,7 @@ impl Files {
         let folder = if self.engine == EngineKind::Postgres { self.into.clone() } else { self.into.join(reign.to_string()) };
         fs::create_dir_all(&folder).map_err(Error::local("make", &folder))?;
         let path = folder.join(name);
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path);
+        let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(&path);
         self.open = Some((reign, name.to_owned(), file.map_err(Error::local("write", &path))?, 0));
         self.done.retain(|(_, done)| *done != path);
         self.done.push((reign, path));
@@ -329,7 +329,7 @@ pub(crate) fn segment(name: &str, size: u64) -> Option<(u32, u64)> {
 /// Its first page says how large all segments are.
 pub(crate) fn segment_size(path: &Path) -> Result<u64, Error> {
     let mut size = [0; 4];
-    File::open(path).and_then(|file| file.read_exact_at(&mut size, 32)).map_err(Error::local("read", path))?;
+    fs::open(path).and_then(|file| file.read_exact_at(&mut size, 32)).map_err(Error::local("read", path))?;
     let size = u64::from(u32::from_le_bytes(size));
     if size.is_power_of_two() && (1 << 20..=1 << 30).contains(&size) {
         return Ok(size);

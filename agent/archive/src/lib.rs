@@ -15,6 +15,8 @@
 //!
 //! No object name is written twice: it contains the backup history ID and the epoch, and the lease gives each epoch one writer.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod agent_client;
 mod binlog;
 pub mod catalogue;

@@ -2,12 +2,12 @@
 //!
 //! A part: length of its list (4 bytes, little endian), the list as JSON, then the bytes of its files in that order.
 
-use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _};
 use std::num::NonZeroU64;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
+use regent_sys::fs::{self, File, OpenOptions};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -19,6 +19,9 @@ const ITEMS: usize = 4096;
 /// Zeros of this length are left out of the file.
 const HOLE: usize = 64 << 10;
 static ZEROS: [u8; HOLE] = [0; HOLE];
+/// Root may create these files, so a repository cannot make them set-user-ID or world-writable.
+pub(crate) const FILE_MODES: u32 = 0o775;
+const DIRECTORY_MODES: u32 = 0o2775;
 
 /// Something in the directory, or a piece of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,9 +66,9 @@ pub(crate) fn plan(root: &Path) -> Result<Vec<Vec<Item>>, Error> {
     let mut folders = vec![PathBuf::new()];
     while let Some(folder) = folders.pop() {
         let here = root.join(&folder);
-        let listed = std::fs::read_dir(&here).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let listed = fs::read_dir(&here).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let mut entries = listed.map_err(Error::local("read", &here))?;
-        entries.sort_by_key(std::fs::DirEntry::file_name);
+        entries.sort_by_key(fs::DirEntry::file_name);
         for entry in entries {
             let (path, full) = (folder.join(entry.file_name()), entry.path());
             let about = entry.metadata().map_err(Error::local("read", &full))?;
@@ -80,7 +83,7 @@ pub(crate) fn plan(root: &Path) -> Result<Vec<Vec<Item>>, Error> {
                 put(Item::Folder { path: path.clone(), mode }, 0);
                 folders.push(path);
             } else if about.is_symlink() {
-                let to = std::fs::read_link(&full).map_err(Error::local("read", &full))?;
+                let to = fs::read_link(&full).map_err(Error::local("read", &full))?;
                 if leads_out(&to) {
                     let why = "links outside the data directory, so its target would not be in the backup";
                     return Err(Error::Invalid(format!("{} {why}: move it into the directory", full.display())));
@@ -119,7 +122,7 @@ pub(crate) fn read(root: &Path, items: &[Item]) -> Result<Vec<u8>, Error> {
         let Item::File { path, offset, bytes, .. } = item else { continue };
         let (full, begun) = (root.join(path), part.len());
         part.resize(begun + usize::try_from(*bytes).unwrap_or(0), 0);
-        let read = File::open(&full).and_then(|file| file.read_exact_at(&mut part[begun..], *offset));
+        let read = fs::open(&full).and_then(|file| file.read_exact_at(&mut part[begun..], *offset));
         read.map_err(Error::local("read the whole of", &full))?;
     }
     Ok(part)
@@ -147,15 +150,15 @@ pub(crate) fn create(root: &Path, name: &str, items: &[Item], mut rest: &[u8]) -
         item.check().map_err(|why| Error::damaged(name, why))?;
         let full = root.join(item.path());
         if let Some(folder) = full.parent() {
-            std::fs::create_dir_all(folder).map_err(Error::local("make", folder))?;
+            fs::create_dir_all(folder).map_err(Error::local("make", folder))?;
         }
         match item {
             Item::Folder { mode, .. } => {
-                let made = DirBuilder::new().recursive(true).mode(0o700).create(&full);
-                made.and_then(|()| std::fs::set_permissions(&full, PermissionsExt::from_mode(*mode)))
+                let made = fs::create_dir_all_with_mode(&full, 0o700);
+                made.and_then(|()| fs::set_permissions(&full, PermissionsExt::from_mode(mode & DIRECTORY_MODES)))
                     .map_err(Error::local("make", &full))?;
             }
-            Item::Link { to, .. } => std::os::unix::fs::symlink(to, &full).map_err(Error::local("make", &full))?,
+            Item::Link { to, .. } => fs::symlink(to, &full).map_err(Error::local("make", &full))?,
             Item::File { mode, size, offset, bytes, .. } => {
                 let some = usize::try_from(*bytes).ok().filter(|bytes| *bytes <= rest.len());
                 let (own, others) = rest.split_at(some.ok_or_else(|| Error::damaged(name, "it is truncated"))?);
@@ -176,7 +179,7 @@ fn put(path: &Path, mode: u32, size: u64, offset: u64, bytes: &[u8]) -> io::Resu
         .mode(0o600)
         .custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
     let file = file.open(path)?;
-    file.set_permissions(PermissionsExt::from_mode(mode))?;
+    file.set_permissions(PermissionsExt::from_mode(mode & FILE_MODES))?;
     file.set_len(size)?;
     write_sparse(&file, offset, bytes)
 }

@@ -17,6 +17,7 @@ use std::path::Path;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use regent_core::Reason;
+use regent_sys::fs;
 use tokio::task::spawn_blocking;
 
 use crate::catalogue::{Base, Catalogue};
@@ -156,8 +157,8 @@ impl Place {
 
 /// An empty directory with room for `bytes`.
 fn prepare(target: &Path, bytes: u64) -> Result<(), Error> {
-    std::fs::create_dir_all(target).map_err(Error::local("make", target))?;
-    if std::fs::read_dir(target).map_err(Error::local("read", target))?.next().is_some() {
+    fs::create_dir_all(target).map_err(Error::local("make", target))?;
+    if fs::read_dir(target).map_err(Error::local("read", target))?.next().is_some() {
         return Err(Error::Invalid(
             Reason::DataDirectoryNotEmpty
                 .tag(format!("{} is not empty: choose another directory, or move its contents", target.display())),

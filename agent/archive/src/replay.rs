@@ -5,13 +5,13 @@
 //!   MySQL, MariaDB   relay.000001, relay.000002 …      as if a primary had sent it: the applier takes it from there
 //! ```
 
-use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, lchown};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 
 use regent_core::position::{Lsn, Position, WalPosition};
 use regent_engine::temporary::Handover;
+use regent_sys::fs::{self, File, OpenOptions};
 
 use crate::error::Error;
 use crate::place::Log;
@@ -76,7 +76,7 @@ pub fn give(folder: &Path) -> Result<(), Error> {
             let path = entry.path();
             let meta = entry.metadata().map_err(Error::local("inspect", &path))?;
             if (meta.uid(), meta.gid()) != (about.uid(), about.gid()) {
-                lchown(&path, Some(about.uid()), Some(about.gid())).map_err(Error::local("change the owner of", &path))?;
+                fs::lchown(&path, Some(about.uid()), Some(about.gid())).map_err(Error::local("change the owner of", &path))?;
             }
             if meta.is_dir() {
                 folders.push(path);

@@ -7,8 +7,10 @@
 
 mod counted;
 mod diagnosis;
+mod directory;
 mod http;
 mod numbered;
+#[allow(clippy::disallowed_methods, reason = "the administrator controls the options file and the key")]
 mod options;
 mod progress;
 #[cfg(test)]
@@ -155,12 +157,22 @@ impl Store {
         &self.url
     }
 
+    /// Whether this is a directory in which any local user can reach the backups of `cluster`. Blocks.
+    #[must_use]
+    pub fn is_world_readable(&self, cluster: &str) -> bool {
+        local_path(&self.url).is_some_and(|root| directory::is_world_readable(&root.join(self.path(cluster).as_ref())))
+    }
+
     /// Whether it can be reached with these rights: lists its beginning.
     ///
     /// # Errors
     ///
     /// What is wrong, and the remedy.
     pub async fn check(&self) -> Result<(), Error> {
+        if local_path(&self.url).is_some() {
+            // Its subdirectories may be private to other clusters.
+            return self.folders("").await.map(drop);
+        }
         let first = || async { self.inner.list(Some(&self.root)).next().await.transpose() };
         self.attempts(Kind::List, "list its contents", first).await.map(|_| ())
     }

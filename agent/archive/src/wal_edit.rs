@@ -4,11 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+
+use regent_sys::fs::{self, OpenOptions};
 
 use crate::error::Error;
 use crate::files::{segment, segment_size};
@@ -105,7 +106,7 @@ impl Segments {
         let (mut record, mut parts) = (Vec::new(), Vec::new());
         for (lsn, length) in wal::fragments(self.size, lsn, length.into()) {
             let (path, offset, range) = (&self.files[&(lsn / self.size)], lsn % self.size, record.len()..record.len() + length);
-            let file = File::options().read(true).write(true).open(path).map_err(Error::local("open", path))?;
+            let file = OpenOptions::new().read(true).write(true).open(path).map_err(Error::local("open", path))?;
             record.resize(range.end, 0);
             file.read_exact_at(&mut record[range.clone()], offset).map_err(Error::local("read", path))?;
             parts.push((path, file, offset, range));

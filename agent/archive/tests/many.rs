@@ -1,6 +1,8 @@
 //! The archiver's catalog of eight busy days fits its container's memory, also after a restore. This test has its own binary,
 //! because it measures the memory of the process.
 
+#![allow(clippy::disallowed_methods)]
+
 use std::sync::Arc;
 
 use jiff::Timestamp;

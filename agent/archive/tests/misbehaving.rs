@@ -1,5 +1,7 @@
 //! A faulty repository: it fails before or after a write, is full, refuses, or holds another writer's objects.
 
+#![allow(clippy::disallowed_methods)]
+
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

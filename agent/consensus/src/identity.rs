@@ -132,7 +132,7 @@ impl Identity {
     /// The file cannot be read or is damaged.
     pub fn read(dir: &Path) -> Result<Option<Self>, IdentityError> {
         let failed = |source| IdentityError::Io { what: "read the identity", dir: dir.to_owned(), source };
-        match std::fs::read(dir.join(FILE)) {
+        match regent_sys::fs::read(dir.join(FILE)) {
             Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| failed(error.into())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(failed(error)),

@@ -50,6 +50,9 @@ pub struct BackupStatus {
     /// The latest restore drill, or a later restore that failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drill: Option<Drill>,
+    /// Whether the repository is a directory that every user of this host can read.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub world_readable: bool,
 }
 
 /// The outcome of a restore drill, or of a restore that failed. The backup repository stores it in this form.

@@ -18,6 +18,7 @@ mod shutdown;
 mod status;
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -37,6 +38,7 @@ use regent_node::config::source::Source;
 use regent_node::config::{Backup, Config};
 use regent_node::logs::LogFormat;
 use regent_node::{clock, logs, pod};
+use regent_sys::fs::{self, OpenOptions};
 use retention::{Retention, RetentionScope};
 use rustix::fs::{FlockOperation, flock};
 use status::Status;
@@ -77,7 +79,7 @@ struct Archive {
     backup: Backup,
     /// When the store's options were changed last.
     changed: Vec<Option<SystemTime>>,
-    _alone: std::fs::File,
+    _alone: fs::File,
     store: Store,
     agent: Agent,
     serves: Option<PrimaryTasks>,
@@ -156,18 +158,19 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 /// Of the files with the store's options and keys. A Secret is mounted behind a link, which changes with it.
 fn last_change(backup: &Backup) -> Vec<Option<SystemTime>> {
     let changed = |path: &PathBuf| {
-        let found = std::fs::metadata(path.join("..data")).or_else(|_| std::fs::metadata(path));
+        let found = fs::metadata(path.join("..data")).or_else(|_| fs::metadata(path));
         found.and_then(|found| found.modified()).ok()
     };
     [&backup.options_file, &backup.key_file].into_iter().flatten().map(changed).collect()
 }
 
 /// One process stores the log of a member. It is let go by its end.
-async fn alone(directory: &Path) -> anyhow::Result<std::fs::File> {
+async fn alone(directory: &Path) -> anyhow::Result<fs::File> {
     const REMEDY: &str = "the agent's user and this user need a shared directory: set `exchange` in the configuration";
     let path = directory.join("archive.lock");
-    std::fs::create_dir_all(directory).with_context(|| format!("cannot create {}: {REMEDY}", directory.display()))?;
-    let file = std::fs::File::create(&path).with_context(|| format!("cannot write {}: {REMEDY}", path.display()))?;
+    fs::create_dir_all(directory).with_context(|| format!("cannot create {}: {REMEDY}", directory.display()))?;
+    let file = OpenOptions::new().write(true).create(true).mode(0o660).open(&path);
+    let file = file.with_context(|| format!("cannot write {}: {REMEDY}", path.display()))?;
     let mut told = false;
     while flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
         if !std::mem::replace(&mut told, true) {
@@ -254,6 +257,7 @@ impl Archive {
             let next = Instant::now() + Duration::from_secs(self.backup.interval_s) / 10 * 9;
             let round = async {
                 let done = self.round().await;
+                self.status.check_permissions(&self.config.cluster);
                 self.status.trouble(done.err().map(|error| format!("{error:#}")));
                 self.status.write().await;
                 self.rest(next).await;

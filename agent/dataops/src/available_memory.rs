@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use regent_sys::fs;
+
 /// The machine, or a cgroup with a memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Memory {
@@ -41,7 +43,7 @@ fn sum(text: &str, names: &[&str]) -> u64 {
 }
 
 fn read(path: &Path) -> String {
-    std::fs::read_to_string(path).unwrap_or_default()
+    fs::read_to_string(path).unwrap_or_default()
 }
 
 #[cfg(test)]

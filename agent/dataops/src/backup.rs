@@ -17,12 +17,10 @@ use regent_core::Reason;
 use regent_engine::Donor;
 use regent_node::config::Config;
 use regent_node::config::source::Source;
+use regent_supervisor::cluster_marker;
 
 use crate::command::{StoreArgs, block_on};
 use crate::free_space;
-
-/// In the data directory: the identity of the cluster whose data they are.
-pub(crate) const OWNER: &str = ".regent-cluster";
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -55,15 +53,11 @@ async fn backup(args: &Args, config: &Config) -> anyhow::Result<()> {
     let database = config.database.as_ref().with_context(|| Reason::WrongMember.tag("a witness has no database to back up"))?;
     let store = Store::open(&args.store.settings(config)?)?.with_limits(config.backup_limits());
     store.check().await?;
-    let owner = database.data_dir.join(OWNER);
-    let id = (!config.witness)
-        .then(|| std::fs::read_to_string(&owner))
-        .transpose()
-        .with_context(|| format!("cannot read {}: this member is not a primary or replica yet", owner.display()))?;
+    let id = (!config.witness).then(|| cluster_id(&database.data_dir)).transpose()?;
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await?;
     let me = view.named(&config.member.name).filter(|_| !view.cluster_id.is_empty());
     let me = me.context("this member has not joined its cluster yet")?.id;
-    let id = founding_id(id.as_ref().unwrap_or(&view.cluster_id).trim(), view.life);
+    let id = founding_id(id.as_ref().unwrap_or(&view.cluster_id), view.life);
     let founding = Founding { cluster: config.cluster.clone(), id, engine: config.engine, at: Timestamp::now() };
     let place = Place::open(&store, &founding.cluster, &founding.id);
     place.found(&founding).await?;
@@ -76,4 +70,9 @@ async fn backup(args: &Args, config: &Config) -> anyhow::Result<()> {
     let made = base::make(config, me, &donor, &place).await;
     report::leave(config.exchange(), &store);
     made.map(drop)
+}
+
+fn cluster_id(data: &std::path::Path) -> anyhow::Result<String> {
+    let id = cluster_marker::read(data).with_context(|| format!("cannot read the cluster marker in {}", data.display()))?;
+    id.with_context(|| format!("{} has no cluster marker: this member is not a primary or replica yet", data.display()))
 }

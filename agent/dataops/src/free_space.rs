@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use regent_core::{EngineKind, Reason};
 use regent_supervisor::used_bytes;
+use regent_sys::fs;
 use tokio::time::sleep;
 
 /// Between two looks while something is copied.
@@ -32,7 +33,7 @@ pub(crate) fn size_of(data: &Path, engine: EngineKind) -> anyhow::Result<u64> {
         EngineKind::Mysql | EngineKind::Mariadb => name.starts_with("binlog.") || name.starts_with("relay."),
     };
     let mut log = 0;
-    for entry in std::fs::read_dir(data).with_context(|| format!("cannot read {}", data.display()))?.flatten() {
+    for entry in fs::read_dir(data).with_context(|| format!("cannot read {}", data.display()))?.flatten() {
         // The server removes old ones meanwhile.
         let about = entry.metadata().ok().filter(|_| entry.file_name().to_str().is_some_and(is_log));
         log += match about {
@@ -53,7 +54,7 @@ impl SpaceBudget {
     /// The volume cannot be looked at.
     pub(crate) fn of(copy: &Path, runs: &[&Path]) -> anyhow::Result<Self> {
         let folder = nearest_directory(copy).to_owned();
-        let device = |path: &Path| std::fs::metadata(path).ok().map(|about| about.dev());
+        let device = |path: &Path| fs::metadata(path).ok().map(|about| about.dev());
         let is_shared = runs.iter().any(|own| device(own) == device(&folder));
         let (_, size) = measure(&folder)?;
         Ok(Self { keeps: if is_shared { (size / 20).clamp(KEEPS[0], KEEPS[1]) } else { 0 }, folder })

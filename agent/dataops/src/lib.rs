@@ -1,5 +1,6 @@
 //! Backup, restore, major upgrade and migration. They run in processes of their own, never in the agent.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 #![allow(missing_docs, reason = "internal to the `regent` binary")]
 
 pub mod archiver;
@@ -15,6 +16,7 @@ mod progress;
 pub mod restore;
 mod scratch;
 mod server_cache;
+mod server_user;
 mod server_version;
 pub mod upgrade;
 

@@ -1,8 +1,6 @@
 //! Locates and checks the binaries of the old and the new PostgreSQL version.
 
-use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 use regent_core::versions::{self, Version};
@@ -10,6 +8,7 @@ use regent_core::{EngineKind, Reason};
 use regent_node::config::{Config, Supervisor};
 use regent_node::pod::old_binaries;
 use regent_supervisor::OLDER;
+use regent_sys::fs;
 
 /// The folders of both.
 pub(crate) struct Programs {
@@ -122,14 +121,7 @@ fn own(supervisor: &Supervisor) -> anyhow::Result<PathBuf> {
 
 fn version(supervisor: &Supervisor, folder: &Path) -> anyhow::Result<Version> {
     let program = folder.join("postgres");
-    let mut command = match &supervisor.root {
-        Some(root) => {
-            let mut command = Command::new("chroot");
-            command.arg(root).arg(&program);
-            command
-        }
-        None => Command::new(&program),
-    };
+    let mut command = crate::server_user::server_binary(supervisor, &program)?;
     let output = command.arg("--version").output().with_context(|| format!("run {}", program.display()))?;
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     let verdict = versions::judge(EngineKind::Postgres, &said);

@@ -1,6 +1,5 @@
 //! Scratch directories for temporary copies, next to the data or in `backup.scratch`. No copy is kept.
 
-use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -12,6 +11,7 @@ use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_supervisor::protocol::{Ask, Job};
 use regent_sys::file::with_suffix;
+use regent_sys::fs::{self, File, OpenOptions};
 use rustix::fs::{FlockOperation, OFlags, flock};
 
 use crate::free_space::SpaceBudget;
@@ -157,7 +157,7 @@ impl Drop for Claim {
 
 /// `None`: somebody works on that copy.
 fn lock(path: &Path) -> anyhow::Result<Option<File>> {
-    let mut how = File::options();
+    let mut how = OpenOptions::new();
     // Whoever may write into this folder leads nobody to another file.
     how.write(true).create(true).truncate(false).mode(0o600).custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
     let file = how.open(path).with_context(|| format!("cannot open {}", path.display()))?;

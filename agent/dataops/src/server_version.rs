@@ -2,12 +2,11 @@
 //! irreversibly.
 
 use std::path::Path;
-use std::process::Command;
 
 use regent_core::EngineKind;
 use regent_core::versions::{self, Version};
 use regent_engine::{Finding, Heritage};
-use regent_node::config::Config;
+use regent_node::config::{Config, Supervisor};
 
 /// What the members get of the old server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,16 +28,15 @@ pub(crate) fn compare(config: &Config, old: &Heritage, gets: TransferMethod) -> 
         )];
     };
     let program = &supervisor.command[0];
-    match ask_version(supervisor.root.as_deref(), program) {
+    match ask_version(supervisor, program) {
         Ok(said) => judge(config.engine, program, &said, old, gets),
         Err(why) => vec![missing(program, &why)],
     }
 }
 
 /// What `program --version` prints, or why it failed.
-pub(crate) fn ask_version(root: Option<&Path>, program: &str) -> Result<String, String> {
-    let mut command = Command::new(if root.is_some() { "chroot" } else { program });
-    command.args(root.iter().flat_map(|root| [root.as_os_str(), program.as_ref()]));
+pub(crate) fn ask_version(supervisor: &Supervisor, program: &str) -> Result<String, String> {
+    let mut command = crate::server_user::server_binary(supervisor, Path::new(program)).map_err(|error| error.to_string())?;
     let output = command.arg("--version").output().map_err(|error| error.to_string())?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }

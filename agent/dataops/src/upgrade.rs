@@ -22,6 +22,7 @@ use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_node::state::record::RecordFile;
 use regent_sys::file::with_suffix;
+use regent_sys::fs;
 pub(crate) use running::{forget, running};
 use work::Work;
 
@@ -178,7 +179,13 @@ fn last_epoch(record: &Record) -> anyhow::Result<u64> {
 
 /// The new cluster is founded by the file: what people have changed since must stand there, and nobody may serve beside it.
 async fn see_settings(config: &Config, me: MemberId) -> anyhow::Result<()> {
-    let known = regent_consensus::last_state(&config.directory.join("raft"), me, &config.cluster).await?;
+    // The log store opens its files by path, and they belong to the agent's user.
+    let raft = fs::pin(config.directory.join("raft")).context("cannot open the Raft log")?;
+    let known = fs::as_owner_of(&fs::metadata(&raft)?, || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let known = runtime.block_on(regent_consensus::last_state(raft.as_ref(), me, &config.cluster));
+        known.with_context(|| format!("cannot read the Raft log in {}", config.directory.display()))
+    })??;
     see_durability(config, known.settings.durability, known.settings.required_acks)?;
     let others = known.members.iter().filter(|(id, _)| **id != me);
     see_stopped(others.map(|(_, other)| (other.name.as_str(), other.api_address.as_str()))).await

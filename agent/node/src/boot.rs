@@ -1,11 +1,13 @@
 //! The host's boot ID. When it changes, everything that was only in memory is lost.
 
+use regent_sys::fs;
+
 /// The kernel draws it at each start; the same in every container of a machine.
 const FILE: &str = "/proc/sys/kernel/random/boot_id";
 
 /// A number of its own for each start of the machine; 0 where the kernel does not tell.
 pub fn number() -> u64 {
-    parse(&std::fs::read_to_string(FILE).unwrap_or_default())
+    parse(&fs::read_to_string(FILE).unwrap_or_default())
 }
 
 fn parse(id: &str) -> u64 {

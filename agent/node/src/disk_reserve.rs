@@ -4,7 +4,6 @@
 //! triggers volume expansion. An agent that starts on a full volume releases the reserve and delays the server's start, because
 //! the server would fill it.
 
-use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -12,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use regent_core::view::VolumeView;
 use regent_engine::{EngineError, Fault};
+use regent_sys::fs;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tokio::time::sleep;
 
@@ -71,7 +71,7 @@ fn make(directory: &Path) -> io::Result<()> {
     if is_made || free(directory)? < PLENTY {
         return Ok(());
     }
-    let made = File::create(&path).and_then(|file| Ok(fallocate(&file, FallocateFlags::empty(), 0, SIZE)?));
+    let made = fs::create(&path).and_then(|file| Ok(fallocate(&file, FallocateFlags::empty(), 0, SIZE)?));
     if made.is_err() {
         fs::remove_file(&path)?;
     }

@@ -1,10 +1,12 @@
 //! A member's configuration, files and server access, shared by the agent and the commands.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 #![allow(missing_docs, reason = "internal to the `regent` binary")]
 
 pub mod address_rules;
 pub mod boot;
 pub mod clock;
+#[allow(clippy::disallowed_methods, reason = "the administrator controls the configuration and the files that it names")]
 pub mod config;
 pub mod disk_reserve;
 pub mod external;

@@ -24,6 +24,7 @@ use regent_core::Reason;
 use regent_kube::access::Source;
 use regent_kube::{Access, Pod, Repoint};
 use regent_sys::file::write_private;
+use regent_sys::fs;
 pub use sidecar::{
     adopted_held, await_inherited, claims, founds_anew, hand_over, is_first_pod, is_founded, is_member, old_arguments, settings,
     share_inherited, state_dir, tell_people,
@@ -81,7 +82,7 @@ pub async fn start() -> anyhow::Result<(Config, InPod)> {
         service: access(SERVICE_TIME)?,
         other: access(OTHER_TIME)?,
     };
-    std::fs::create_dir_all(&environment.state_dir)
+    fs::create_dir_all(&environment.state_dir)
         .map_err(|error| anyhow::anyhow!("cannot create the agent's directory {}: {error}", environment.state_dir.display()))?;
     if ownership::is_of_its_own() {
         ownership::close(&environment.state_dir).context("cannot restrict access to the agent's directory")?;
@@ -119,7 +120,7 @@ async fn member_config(environment: Environment, in_pod: &InPod) -> anyhow::Resu
 /// A copy of a namespace has the certificates and the log of the original, and its members would take part in that cluster.
 fn keep_home(state_dir: &Path, namespace: &str) -> anyhow::Result<()> {
     let path = state_dir.join(HOME);
-    match std::fs::read_to_string(&path) {
+    match fs::read_to_string(&path) {
         Ok(home) if home == namespace => Ok(()),
         Ok(home) => anyhow::bail!(
             "this volume is a copy of one in namespace '{home}', and its member would take part in the cluster there: delete the volumes, and Secret and ConfigMap '…-regent', then load a dump (docs/kubernetes/statefulsets.md, 'Backup and restore')"

@@ -2,6 +2,8 @@
 
 use std::io::Read;
 
+use regent_sys::fs;
+
 /// A random UUID.
 pub fn uuid() -> String {
     let bytes = bytes::<16>();
@@ -16,6 +18,6 @@ pub fn number() -> u64 {
 
 fn bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    std::fs::File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes)).expect("the kernel has random numbers");
+    fs::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes)).expect("the kernel has random numbers");
     bytes
 }

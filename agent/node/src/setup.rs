@@ -7,6 +7,7 @@ use regent_consensus::{Holder, Tls, certs};
 use regent_core::{EngineKind, MemberId};
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{Mariadb, Mysql, Postgres};
+use regent_sys::fs;
 
 use crate::config::{Config, TlsFiles};
 use crate::external::ExternalPrimary;
@@ -29,7 +30,7 @@ pub fn check_engine(config: &Config) -> anyhow::Result<()> {
 /// Reads the files of named tokens and notifications. The agent starts without them, so only `regent check` does this.
 pub fn check_optional_files(config: &Config) -> anyhow::Result<()> {
     if let Some(file) = &config.named_tokens_file {
-        let text = std::fs::read_to_string(file).map_err(|error| error.to_string());
+        let text = fs::read_to_string(file).map_err(|error| error.to_string());
         text.and_then(|text| regent_access::NamedToken::parse_all(&text))
             .map_err(|why| anyhow!("named_tokens_file: {}: {why}", file.display()))?;
     }
@@ -68,8 +69,8 @@ pub fn load_tls(config: &Config, id: Option<MemberId>) -> anyhow::Result<Tls> {
         TlsFiles::Development { development } => {
             let members: Vec<(u64, String)> = config.members.iter().map(|member| (member.id, member.name.clone())).collect();
             // Agents that start together on one machine: whoever comes second takes what the first has made.
-            std::fs::create_dir_all(development).with_context(|| format!("cannot create {}", development.display()))?;
-            let folder = std::fs::File::open(development)?;
+            fs::create_dir_all(development).with_context(|| format!("cannot create {}", development.display()))?;
+            let folder = fs::open(development)?;
             folder.lock().with_context(|| format!("cannot lock {}", development.display()))?;
             certs::create(development, &config.cluster, &members)?;
             drop(folder);

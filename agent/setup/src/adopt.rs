@@ -1,10 +1,10 @@
 //! Runs `regent adopt` for `regent init`.
 
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
+use regent_sys::fs::{self, File};
 
 use crate::instance::Instance;
 use crate::plan::Plan;

@@ -1,15 +1,15 @@
 //! Carries out a plan. The plan is saved first and each step is idempotent, so a repeated command resumes it.
 
-use std::fs::{self, Permissions};
 use std::io::{ErrorKind, Write as _};
 use std::net::{Ipv4Addr, TcpListener};
-use std::os::unix::fs::{PermissionsExt as _, chown, fchown};
+use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use regent_core::{MemberId, Reason};
 use regent_node::config::Config;
 use regent_sys::file;
+use regent_sys::fs::{self, Permissions};
 
 use crate::instance::Instance;
 use crate::plan::{File, Plan, Readers, is_shareable};
@@ -76,7 +76,8 @@ pub(crate) fn prepare(plan: &Plan) -> anyhow::Result<()> {
     // A newly mounted volume belongs to root.
     if let Some((parent, user)) = data_parent(&config).zip(config.supervisor.as_ref().and_then(|one| one.user.as_ref())) {
         fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
-        host::run("chown", &[&format!("{user}:"), &parent.to_string_lossy()])?;
+        let id = |which| anyhow::Ok(Some(host::run("id", &[which, user])?.parse()?));
+        fs::chown(parent, id("-u")?, id("-g")?).with_context(|| format!("cannot give {} to {user}", parent.display()))?;
     }
     // The configuration comes last. Once it exists, the operator may have edited any of the files.
     if !Path::new(CONFIG).exists() {
@@ -148,7 +149,7 @@ pub(crate) fn write(new: &File) -> anyhow::Result<()> {
 
 fn directory(path: &Path, group: &str, mode: u32) -> anyhow::Result<()> {
     fs::create_dir_all(path).with_context(|| format!("cannot create {}", path.display()))?;
-    chown(path, None, Some(host::group_id(group)?))?;
+    fs::chown(path, None, Some(host::group_id(group)?))?;
     Ok(fs::set_permissions(path, Permissions::from_mode(mode))?)
 }
 

@@ -1,14 +1,16 @@
 //! Inspects this host: privileges, addresses, memory and ports.
 
-use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::net::{IpAddr, TcpListener};
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, bail, ensure};
 use regent_core::Reason;
+use regent_sys::fs::{self, File, OpenOptions};
 
 /// Checks the prerequisites of both commands, and excludes a second one until the file is dropped.
 pub(crate) fn lock() -> anyhow::Result<File> {
@@ -16,7 +18,7 @@ pub(crate) fn lock() -> anyhow::Result<File> {
     ensure!(Path::new("/run/systemd/system").exists(), "systemd is not running: write a configuration, and use `regent run`");
     ensure!(has_unit("regent-agent.service"), "regent-agent.service is not installed: install Regent's package");
     group_id("regent-archive")?;
-    let file = File::options().append(true).create(true).mode(0o600).open("/run/regent-setup.lock")?;
+    let file = OpenOptions::new().append(true).create(true).mode(0o600).open("/run/regent-setup.lock")?;
     let busy = "another `regent init` or `regent join` is running on this host: wait until it has finished";
     ensure!(file.try_lock().is_ok(), Reason::OperationPending.tag(busy));
     Ok(file)
@@ -24,7 +26,21 @@ pub(crate) fn lock() -> anyhow::Result<File> {
 
 /// Returns the standard output. The deadline leaves time for a unit's own stop timeout.
 pub(crate) fn run(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
-    let output = Command::new("timeout").args(["--foreground", "--verbose", "300", program]).args(arguments).output()?;
+    run_with(Command::new("timeout"), program, arguments)
+}
+
+/// Runs `binary --version`. If a user owns the binary or a directory above it, it runs as that user.
+pub(crate) fn version(binary: &Path) -> anyhow::Result<String> {
+    let (real, mut timeout) = (fs::canonicalize(binary)?, Command::new("timeout"));
+    let mut owners = real.ancestors().filter_map(|above| fs::symlink_metadata(above).ok());
+    if let Some(owner) = owners.find(|about| about.uid() != 0) {
+        timeout.uid(owner.uid()).gid(owner.gid());
+    }
+    run_with(timeout, &real.to_string_lossy(), &["--version"])
+}
+
+fn run_with(mut timeout: Command, program: &str, arguments: &[&str]) -> anyhow::Result<String> {
+    let output = timeout.args(["--foreground", "--verbose", "300", program]).args(arguments).output()?;
     let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
     ensure!(output.status.success(), "`{program} {}` failed: {}", arguments.join(" "), text(&output.stderr));
     Ok(text(&output.stdout))

@@ -1,6 +1,5 @@
 //! `regent init`: sets up the first member and prints the `regent join` line.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,6 +8,7 @@ use anyhow::{Context as _, ensure};
 use regent_core::versions::Version;
 use regent_core::{EngineKind, MemberId, Reason};
 use regent_node::config::Config;
+use regent_sys::fs;
 use serde_json::json;
 
 use crate::apply::{self, Progress};
@@ -80,7 +80,7 @@ fn plan(args: &Args) -> anyhow::Result<Plan> {
     let installed = server::installed(args.options.server.as_deref())?;
     let engine = args.engine.map_or_else(|| server::only_engine(&installed), Ok)?;
     let mut instances = instance::find(engine)?;
-    let from = args.adoption.from.as_deref().map(Path::canonicalize).transpose().context("cannot use --from")?;
+    let from = args.adoption.from.as_deref().map(fs::canonicalize).transpose().context("cannot use --from")?;
     let old = plan::to_adopt(&instances, from.as_deref())?;
     instances.retain(|one| !one.has_data && Some(&one.directory) != from.as_ref());
     let version = old.as_ref().and_then(|old| Version::of(&fs::read_to_string(old.directory.join("PG_VERSION")).ok()?));

@@ -1,11 +1,11 @@
 //! Finds the database instances that exist on this host before Regent, such as the one that a distribution's package creates.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use regent_core::{EngineKind, Reason};
+use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
 use crate::host;
@@ -40,7 +40,7 @@ impl Instance {
 pub(crate) fn find(engine: EngineKind) -> anyhow::Result<Vec<Instance>> {
     let running: BTreeMap<PathBuf, Option<String>> =
         host::paths("/proc/[0-9]*").filter_map(|path| server_process(&path)).collect();
-    let packaged = DATA_DIRS.into_iter().flat_map(host::paths).filter_map(|path| path.canonicalize().ok());
+    let packaged = DATA_DIRS.into_iter().flat_map(host::paths).filter_map(|path| fs::canonicalize(&path).ok());
     let directories: BTreeSet<PathBuf> = packaged.chain(running.keys().cloned()).collect();
     let mark = if engine == EngineKind::Postgres { "global/pg_control" } else { "mysql" };
     let inspect = |directory: PathBuf| {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use regent_core::versions::{self, Version};
 use regent_core::{EngineKind, Reason};
+use regent_sys::fs;
 
 use crate::host;
 
@@ -51,7 +52,7 @@ impl Server {
                 .iter()
                 .any(|tool| self.binary.with_file_name(tool).exists() || host::run(tool, &["--version"]).is_ok());
         ensure!(can_clone, Reason::ProgramMissing.tag("MariaDB members clone with mariadb-backup: install that package"));
-        let profiles = std::fs::read_to_string("/sys/kernel/security/apparmor/profiles").unwrap_or_default();
+        let profiles = fs::read_to_string("/sys/kernel/security/apparmor/profiles").unwrap_or_default();
         if profiles.contains(&format!("{binary} (enforce)")) {
             eprintln!("warning: AppArmor confines {binary}. Its profile must allow /run/regent and the data directory's parent.");
         }
@@ -61,7 +62,7 @@ impl Server {
 
 /// The newest first.
 pub(crate) fn installed(given: Option<&Path>) -> anyhow::Result<Vec<Server>> {
-    let inspect = |binary: &Path| Server::parse(binary, &host::run(binary.to_str()?, &["--version"]).ok()?);
+    let inspect = |binary: &Path| Server::parse(binary, &host::version(binary).ok()?);
     if let Some(binary) = given {
         let wrong = || format!("{} is not a working postgres, mysqld or mariadbd: correct --server", binary.display());
         return Ok(vec![inspect(binary).with_context(|| Reason::ProgramMissing.tag(wrong()))?]);

@@ -1,9 +1,9 @@
 //! The server's OS user, looked up in the server's own root directory.
 
-use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use regent_sys::fs;
 use rustix::fs::{Gid, Uid};
 use serde::{Deserialize, Serialize};
 
@@ -24,9 +24,14 @@ pub(crate) struct Account {
 impl Account {
     /// The account that the options name; `None` when they name none, or the one that the process already has.
     pub(crate) fn of(options: &Options) -> Result<Option<Self>, Error> {
-        let Some(user) = &options.user else { return Ok(None) };
-        let read = |path: &str| fs::read_to_string(options.outside(Path::new(path))).unwrap_or_default();
-        let account = Self::parse(user, &read("/etc/passwd"), &read("/etc/group"))?;
+        Self::look_up(options.user.as_deref(), options.root.as_deref())
+    }
+
+    /// Like [`Account::of`], for `user` in the root directory `root`.
+    pub(crate) fn look_up(user: Option<&str>, root: Option<&Path>) -> Result<Option<Self>, Error> {
+        let Some(user) = user else { return Ok(None) };
+        let read = |path: &str| fs::read_to_string(root.unwrap_or_else(|| Path::new("/")).join(path)).unwrap_or_default();
+        let account = Self::parse(user, &read("etc/passwd"), &read("etc/group"))?;
         let own = rustix::process::geteuid().as_raw();
         if own == account.uid && own != 0 {
             return Ok(None);

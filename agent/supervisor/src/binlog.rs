@@ -15,7 +15,6 @@
 mod mariadb;
 mod mysql;
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, ErrorKind, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::Path;
@@ -23,6 +22,7 @@ use std::path::Path;
 use crate::error::Error;
 use crate::files::{no_follow, remove, sync_dir};
 use regent_logformat::binlog::{FORMAT, HEADER, Header, MAGIC, number};
+use regent_sys::fs::{self, File, OpenOptions};
 
 pub use mariadb::{cut_prepared, note_start};
 pub use mysql::cut;
@@ -80,7 +80,7 @@ struct Cut {
 impl Surplus {
     fn of(data_dir: &Path, meaning: impl FnMut(&Event<'_>) -> Meaning) -> Result<Option<Self>, Error> {
         let Some(name) = newest(data_dir)? else { return Ok(None) };
-        let path = data_dir.join(&name);
+        let path = fs::named_in(data_dir, &name).map_err(Error::path("read", &data_dir.join(INDEX)))?;
         let file = match OpenOptions::new().read(true).write(true).custom_flags(no_follow()).open(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),

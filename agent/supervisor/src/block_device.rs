@@ -1,9 +1,9 @@
 //! The kernel's counters for the data volume. They tell a slow disk from a stuck one, and reading them does not touch the disk.
 
-use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use regent_sys::fs;
 use rustix::fs::{major, minor};
 
 /// The position of "write I/Os" in a block device's `stat` file.

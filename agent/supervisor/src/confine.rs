@@ -8,9 +8,9 @@
 //!
 //! All mounts are private to a mount namespace and vanish with its last process.
 
-use std::fs;
 use std::path::Path;
 
+use regent_sys::fs;
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_bind_recursive, mount_change};
 use rustix::thread::UnshareFlags;
 
@@ -66,7 +66,9 @@ fn fill_root(options: &Options, root: &Path) -> Result<(), Error> {
     for dir in [options.parent(), &options.run_dir] {
         let target = options.outside(dir);
         fs::create_dir_all(&target).map_err(Error::path("create the mount point", &target))?;
-        mount_bind_recursive(dir, &target).map_err(Error::path("bind to", &target))?;
+        let (from, to) =
+            (fs::pin(dir).map_err(Error::path("open", dir))?, fs::pin(&target).map_err(Error::path("open", &target))?);
+        mount_bind_recursive(from.as_ref(), to.as_ref()).map_err(Error::path("bind to", &target))?;
     }
     let at = |name: &str| -> Result<_, Error> {
         let target = root.join(name);

@@ -11,7 +11,6 @@
 //! identified by its user.
 
 use std::ffi::OsString;
-use std::fs;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::linux::net::SocketAddrExt;
@@ -22,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use regent_sys::fs;
 
 use crate::account::Account;
 use crate::error::Error;
@@ -90,8 +90,7 @@ impl ControlSocket {
                     .map_err(Error::path("grant the agent's group access to", path))?;
             }
             Some(agent) => {
-                std::os::unix::fs::lchown(path, Some(agent.uid), Some(agent.gid))
-                    .map_err(Error::path("make the agent the owner of", path))?;
+                fs::lchown(path, Some(agent.uid), Some(agent.gid)).map_err(Error::path("make the agent the owner of", path))?;
             }
             None => {}
         }
@@ -170,7 +169,7 @@ impl ControlSocket {
 impl Pass {
     fn draw(socket: &Path, mode: u32) -> Result<Self, Error> {
         let (source, mut bytes) = (Path::new("/dev/urandom"), [0; 16]);
-        fs::File::open(source).and_then(|mut file| file.read_exact(&mut bytes)).map_err(Error::path("draw from", source))?;
+        fs::open(source).and_then(|mut file| file.read_exact(&mut bytes)).map_err(Error::path("draw from", source))?;
         let pass = Self { file: pass_file(socket), text: hex::encode(bytes), mode };
         pass.write()?;
         Ok(pass)
@@ -223,7 +222,7 @@ fn listen(path: &Path) -> Result<UnixListener, Error> {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(Error::path("look at", path)(error)),
     }
-    let listener = UnixListener::bind(path).map_err(Error::path("listen on", path))?;
+    let listener = fs::bind(path).map_err(Error::path("listen on", path))?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o600)).map_err(Error::path("protect", path))?;
     listener.set_nonblocking(true).map_err(Error::path("make non-blocking", path))?;
     Ok(listener)
@@ -232,7 +231,7 @@ fn listen(path: &Path) -> Result<UnixListener, Error> {
 /// Whether somebody listens, and does not stop to: a predecessor that was just killed may take a moment to go.
 fn is_live(path: &Path) -> bool {
     let until = Instant::now() + DYING;
-    while UnixStream::connect(path).is_ok() {
+    while fs::pin(path).and_then(UnixStream::connect).is_ok() {
         if Instant::now() >= until {
             return true;
         }

@@ -3,9 +3,9 @@
 //! The supervisor competes for the same CPUs, and lease renewals wait during the check. So under saturation it reads only a few
 //! small files.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
+use regent_sys::fs;
 use rustix::process::Pid;
 
 use crate::proc_fs;

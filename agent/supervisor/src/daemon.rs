@@ -14,6 +14,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use regent_sys::fs;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::mm::MlockAllFlags;
 use signal_hook::consts::{SIGCHLD, SIGINT, SIGTERM};
@@ -109,7 +110,7 @@ pub(crate) fn run(setup: Setup) -> Result<ExitCode, Error> {
             break;
         }
     }
-    let _ = std::fs::remove_file(&daemon.setup.options.socket);
+    let _ = fs::remove_file(&daemon.setup.options.socket);
     daemon.log.end();
     Ok(ExitCode::SUCCESS)
 }
@@ -385,7 +386,7 @@ impl Daemon {
 fn draw_nonce() -> Result<u64, Error> {
     let mut bytes = [0_u8; 8];
     let path = Path::new("/dev/urandom");
-    std::fs::File::open(path)
+    fs::open(path)
         .and_then(|mut file| std::io::Read::read_exact(&mut file, &mut bytes))
         .map_err(Error::path("read a nonce from", path))?;
     Ok(u64::from_ne_bytes(bytes))

@@ -8,9 +8,10 @@ mod unfinished;
 #[cfg(test)]
 pub(crate) mod world;
 
-use std::os::unix::fs::DirBuilderExt;
+use std::io;
 use std::path::Path;
-use std::{fs, io};
+
+use regent_sys::fs;
 
 use crate::account::Account;
 use crate::error::Error;
@@ -53,7 +54,7 @@ pub(crate) fn make_homes(options: &Options, account: Option<&Account>) -> Result
 pub(crate) fn empty_tmp(options: &Options, account: Option<&Account>) -> Result<(), Error> {
     let tmp = options.beside(TMP);
     remove_tree(&tmp)?;
-    fs::DirBuilder::new().mode(0o700).create(&tmp).map_err(Error::path("make", &tmp))?;
+    fs::create_dir_with_mode(&tmp, 0o700).map_err(Error::path("make", &tmp))?;
     give(&tmp, account)
 }
 
@@ -74,7 +75,7 @@ fn is_empty(dir: &Path) -> Result<bool, Error> {
 
 fn give(path: &Path, account: Option<&Account>) -> Result<(), Error> {
     let Some(account) = account else { return Ok(()) };
-    std::os::unix::fs::lchown(path, Some(account.uid), Some(account.gid)).map_err(Error::path("change the owner of", path))
+    fs::lchown(path, Some(account.uid), Some(account.gid)).map_err(Error::path("change the owner of", path))
 }
 
 pub(crate) fn rename(from: &Path, to: &Path) -> Result<(), Error> {

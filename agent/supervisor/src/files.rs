@@ -3,10 +3,11 @@
 //! The directories belong to the server's user, we may be root: no symbolic link is followed for the last part of a path, and
 //! what we write appears under its name only when it is complete.
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+
+use regent_sys::fs::{self, OpenOptions};
 
 use crate::account::Account;
 use crate::error::Error;
@@ -160,12 +161,12 @@ pub(crate) fn remove(path: &Path) -> Result<(), Error> {
 
 /// Makes a change of names in a directory durable.
 pub(crate) fn sync_dir(path: &Path) -> Result<(), Error> {
-    File::open(path).and_then(|dir| dir.sync_all()).map_err(Error::path("sync", path))
+    fs::open(path).and_then(|dir| dir.sync_all()).map_err(Error::path("sync", path))
 }
 
 /// Everything that was written on the volume of `path` is on its disk: tools that copy databases leave their files to the kernel.
 pub(crate) fn sync_volume(path: &Path) -> Result<(), Error> {
-    let dir = File::open(path).map_err(Error::path("open", path))?;
+    let dir = fs::open(path).map_err(Error::path("open", path))?;
     rustix::fs::syncfs(&dir).map_err(Error::path("sync the volume of", path))
 }
 

@@ -20,7 +20,6 @@
 //! `.regent-old`, and `data.homes` becomes `data.homes.old`.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -33,6 +32,7 @@ use crate::protocol::Home;
 mod spaces;
 mod trees;
 
+use regent_sys::fs;
 pub use spaces::{ORIGINAL_LOCATIONS, expect, original_locations, relink};
 use trees::{copy, make_dir, names, remove_any};
 
@@ -192,12 +192,22 @@ fn write_list(data: &Path, list: &[Home]) -> Result<(), Error> {
     write_durably(&list_file(data), &text, None)
 }
 
+/// The server's user can replace the list, so its directories are checked like links.
 fn listed(file: &Path) -> Result<Vec<Home>, Error> {
-    match fs::read_to_string(file) {
-        Ok(text) => serde_json::from_str(&text).map_err(|error| Error::Refused(format!("read {}: {error}", file.display()))),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(Error::path("read", file)(error)),
+    let text = match fs::read(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        text => text.map_err(Error::path("read", file))?,
+    };
+    let mut list: Vec<Home> =
+        serde_json::from_slice(&text).map_err(|_| Error::Refused(format!("{} is damaged", file.display())))?;
+    for home in &mut list {
+        home.dir = fs::normalize(&home.dir);
+        // A directory that was removed since must not block the next clone.
+        if home.dir.exists() || home.dir.is_relative() || home.dir.starts_with("/proc") {
+            home.dir = fs::named_in(&file.with_file_name(""), &home.dir).map_err(Error::path("read", file))?;
+        }
     }
+    Ok(list)
 }
 
 fn account((uid, gid): (u32, u32)) -> Account {
@@ -222,14 +232,14 @@ fn inside<'a>(server: Server<'_>, home: &'a Home) -> Option<&'a Path> {
 fn elsewhere(server: Server<'_>, homes: &[Home]) -> Vec<Home> {
     let mut all: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
     for home in homes.iter().filter(|home| inside(server, home).is_none()) {
-        all.entry(outside(server, home)).or_default().extend(home.files.iter().cloned());
+        all.entry(fs::normalize(&outside(server, home))).or_default().extend(home.files.iter().cloned());
     }
     all.into_iter().map(|(dir, files)| Home { dir, files }).collect()
 }
 
 /// A directory within the data directory comes with it.
 fn move_inside(from: &Path, inside: &Path, files: &[String], owner: &Account) -> Result<(), Error> {
-    let target = from.join(inside);
+    let target = fs::named_in(from, inside).map_err(Error::path("move files to", inside))?;
     let parts: Vec<_> = inside.components().filter(|part| !matches!(part, std::path::Component::CurDir)).collect();
     if parts.is_empty() {
         return Ok(());
@@ -243,7 +253,7 @@ fn move_inside(from: &Path, inside: &Path, files: &[String], owner: &Account) ->
 
 fn check(server: Server<'_>, Home { dir, files }: &Home) -> Result<(), Error> {
     let meta = match fs::metadata(dir) {
-        Ok(meta) if meta.is_dir() => meta,
+        Ok(meta) if meta.is_dir() && !dir.starts_with("/proc") => meta,
         _ => return Err(Error::Refused(format!("{} is not a directory: create it, owned by the server's user", dir.display()))),
     };
     let is_theirs = meta.uid() == server.owner.0 || (meta.gid() == server.owner.1 && meta.mode() & 0o020 != 0);

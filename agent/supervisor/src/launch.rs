@@ -3,12 +3,12 @@
 //! A process of its own instead of code between fork and exec: that code would be `unsafe`.
 
 use std::ffi::OsString;
-use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
+use regent_sys::fs::{self, File, OpenOptions};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
@@ -21,8 +21,11 @@ pub(crate) const COMMAND: &str = "launch";
 /// The exit code when the program could not be started, as of a shell.
 const NOT_STARTED: u8 = 127;
 
+/// Hides a variable from this process, which is still root: `LD_PRELOAD` would run the agent's code.
+const DEFERRED: &str = "REGENT_DEFERRED_";
+
 /// What to become.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Spec {
     pub(crate) root: Option<PathBuf>,
     pub(crate) account: Option<Account>,
@@ -41,23 +44,47 @@ pub(crate) struct Spec {
     pub(crate) owned: Vec<String>,
 }
 
-/// Runs the sub-command.
+/// The name under which `regent launch` takes a variable for its program. It needs Regent's own variables itself.
+pub(crate) fn variable(name: &str) -> String {
+    if name.starts_with("REGENT_") { name.to_owned() } else { format!("{DEFERRED}{name}") }
+}
+
+/// A command that runs `program` as the server's `user`, who is looked up in `root`. With `chroot` it also runs in there.
+/// It is killed when the calling thread ends.
+///
+/// # Errors
+/// The user does not exist.
+pub fn command_as(user: Option<&str>, root: Option<&Path>, chroot: bool, program: &Path) -> Result<Command, Error> {
+    let account = Account::look_up(user.filter(|_| fs::is_root()), root)?;
+    let root = root.filter(|_| chroot).map(Path::to_owned);
+    if account.is_none() && root.is_none() {
+        return Ok(Command::new(program));
+    }
+    let spec =
+        Spec { root, account, parent: std::process::id(), cwd: "/".into(), program: program.to_owned(), ..Spec::default() };
+    let text = serde_json::to_string(&spec).map_err(|error| Error::Refused(format!("describe the program: {error}")))?;
+    let mut command = Command::new("/proc/self/exe");
+    command.arg(COMMAND).arg(text);
+    Ok(command)
+}
+
+/// Runs the sub-command. Arguments after the first go to the program.
 pub(crate) fn main(args: &[OsString]) -> ExitCode {
     let spec = args.first().and_then(|text| serde_json::from_str::<Spec>(text.to_str()?).ok());
     let Some(spec) = spec else {
         eprintln!("regent launch: this sub-command is used by the supervisor only");
         return ExitCode::from(NOT_STARTED);
     };
-    let Err(error) = become_program(&spec);
+    let Err(error) = become_program(&spec, &args[1..]);
     eprintln!("regent launch: cannot start {}: {error}", spec.program.display());
     ExitCode::from(NOT_STARTED)
 }
 
-fn become_program(spec: &Spec) -> Result<std::convert::Infallible, Error> {
+fn become_program(spec: &Spec, more_args: &[OsString]) -> Result<std::convert::Infallible, Error> {
     // A session, and with it a process group, that can be killed as one.
     rustix::process::setsid().map_err(Error::system("create a session"))?;
     if let Some(value) = spec.oom_score_adj {
-        std::fs::write("/proc/self/oom_score_adj", value.to_string()).map_err(Error::system("reset oom_score_adj"))?;
+        fs::write("/proc/self/oom_score_adj", value.to_string()).map_err(Error::system("reset oom_score_adj"))?;
     }
     if let Some(root) = &spec.root {
         rustix::process::chroot(root).map_err(Error::path("change the root directory to", root))?;
@@ -79,7 +106,12 @@ fn become_program(spec: &Spec) -> Result<std::convert::Infallible, Error> {
     }
     crate::sandbox::enter_requested()?;
     let mut command = Command::new(&spec.program);
-    command.args(&spec.args);
+    command.args(&spec.args).args(more_args);
+    for (name, value) in std::env::vars_os() {
+        if let Some(plain) = name.to_str().and_then(|name| name.strip_prefix(DEFERRED)) {
+            command.env_remove(&name).env(plain, value);
+        }
+    }
     if !spec.owned.is_empty() {
         let (persisted, said) = crate::persisted::arguments(&spec.cwd, &spec.owned);
         command.args(persisted);
@@ -106,5 +138,5 @@ fn drop_rights(account: &Account) -> rustix::io::Result<()> {
 
 /// The run directory belongs to the server's user: a symbolic link of its is not followed with our rights.
 fn open(path: &Path, how: &mut OpenOptions) -> Result<File, Error> {
-    how.mode(0o600).custom_flags(crate::files::no_follow()).open(path).map_err(Error::path("open", path))
+    how.allow_fifo().mode(0o600).custom_flags(crate::files::no_follow()).open(path).map_err(Error::path("open", path))
 }

@@ -4,11 +4,11 @@
 //! it works in the data directory and is a database server or the program that we are to supervise. A shell that somebody left
 //! standing there is not touched.
 
-use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use regent_sys::fs;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, Signal};
 

@@ -14,12 +14,13 @@
 //! Architecture invariants: it starts nothing on its own; after the deadline that it was armed with nothing of the server
 //! runs, whatever the agent does; the path from the deadline to the kill allocates nothing and calls no other process.
 
-#![cfg_attr(test, allow(clippy::unwrap_used))]
+#![cfg_attr(test, allow(clippy::unwrap_used, clippy::disallowed_methods))]
 
 mod account;
 pub mod binlog;
 mod block_device;
 mod clock;
+pub mod cluster_marker;
 mod confine;
 mod control_socket;
 mod cpu_saturation;
@@ -61,6 +62,7 @@ pub use clock::now_ns;
 pub use control_socket::{pass_file, sealed_name};
 pub use data_dir::used_bytes;
 pub use error::Error;
+pub use launch::command_as;
 pub use older::OLDER;
 pub use options::{Namespace, Options};
 pub use tail::Tail;

@@ -6,8 +6,9 @@
 //!   /regent-older/bin       postgres, pg_rewind …
 //! ```
 
-use std::fs;
 use std::path::{Path, PathBuf};
+
+use regent_sys::fs;
 
 use crate::options::Options;
 use crate::protocol::Tool;

@@ -2,7 +2,6 @@
 //! ends when the inner one ends; the inner one dies with it.
 
 use std::ffi::OsString;
-use std::fs::File;
 use std::io::Read;
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
@@ -11,6 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
+use regent_sys::fs::{self, File, OpenOptions};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::FlockOperation;
 use rustix::process::{DumpableBehavior, Pid, PidfdFlags, Signal};
@@ -131,7 +131,7 @@ fn supervise(options: &Options) -> Result<ExitCode, Error> {
 /// One supervisor for each data directory. The lock goes with the last process that holds it, however it ends.
 fn lock(options: &Options) -> Result<File, Error> {
     let path = options.beside(".supervisor.lock");
-    let mut how = File::options();
+    let mut how = OpenOptions::new();
     how.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(crate::files::no_follow());
     let file = how.open(&path).map_err(Error::path("open the lock", &path))?;
     let until = Instant::now() + DYING;
@@ -151,8 +151,8 @@ fn lock(options: &Options) -> Result<File, Error> {
 
 /// The supervisor must be the last to go when memory runs out. Returns the value that the server shall have again.
 fn protect_from_oom(refused: &mut Vec<String>) -> Option<i32> {
-    let before = std::fs::read_to_string("/proc/self/oom_score_adj").ok()?.trim().parse().ok()?;
-    match std::fs::write("/proc/self/oom_score_adj", "-1000") {
+    let before = fs::read_to_string("/proc/self/oom_score_adj").ok()?.trim().parse().ok()?;
+    match fs::write("/proc/self/oom_score_adj", "-1000") {
         Ok(()) => Some(before),
         Err(error) => {
             refused.push(format!("protection from the OOM killer (oom_score_adj): {error}"));

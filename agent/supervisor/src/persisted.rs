@@ -7,6 +7,7 @@
 use std::io;
 use std::path::Path;
 
+use regent_sys::fs;
 use serde_json::Value;
 
 /// In the data directory.
@@ -16,7 +17,7 @@ const FILE: &str = "mysqld-auto.cnf";
 /// that begin so); and what there is to say of it.
 #[must_use]
 pub fn arguments(data_dir: &Path, owned: &[String]) -> (Vec<String>, Option<String>) {
-    let text = match std::fs::read_to_string(data_dir.join(FILE)) {
+    let text = match fs::read_to_string(data_dir.join(FILE)) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return (Vec::new(), None),
         Err(error) => return (Vec::new(), Some(format!("the persisted settings are ignored: cannot read {FILE}: {error}"))),

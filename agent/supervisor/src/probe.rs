@@ -1,12 +1,13 @@
 //! The disk probe: a small write and a sync on the data volume, by a thread of its own. At most one is in flight: while a disk
 //! hangs, further probes are refused at once. The same thread notes whose the data are: beside a running server, too.
 
-use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Instant;
+
+use regent_sys::fs::{File, OpenOptions};
 
 use crate::account::Account;
 use crate::error::Error;
@@ -53,7 +54,7 @@ impl Probe {
                 let result = match touch {
                     Touch::Disk => {
                         let path = data_dir::probe_file(&options);
-                        write(&path).map_err(Error::path("write and sync", &path))
+                        write(&path, account.as_ref()).map_err(Error::path("write and sync", &path))
                     }
                     Touch::Claim { cluster, proven } => {
                         data_dir::claim(&options, account.as_ref(), &cluster, proven).map(|()| Done::Ok)
@@ -89,10 +90,16 @@ impl Probe {
     }
 }
 
-fn write(path: &Path) -> io::Result<Done> {
+fn write(path: &Path, account: Option<&Account>) -> io::Result<Done> {
     let started = Instant::now();
     let file: File =
         OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).custom_flags(files::no_follow()).open(path)?;
+    // It may lie in the data directory, where a file that the server cannot read fails every base backup.
+    if let Some(account) = account
+        && file.metadata()?.uid() != account.uid
+    {
+        let _not_a_disk_failure = rustix::fs::fchown(&file, Some(account.uid()), Some(account.gid()));
+    }
     // Other bytes each time, so that nothing below may leave the write out.
     let stamp = crate::clock::now_ns().0.to_ne_bytes();
     let page: [u8; SIZE] = std::array::from_fn(|at| stamp[at % stamp.len()]);

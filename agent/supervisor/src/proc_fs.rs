@@ -1,9 +1,9 @@
 //! What `/proc` says about processes.
 
-use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use regent_sys::fs;
 use rustix::process::Pid;
 
 /// A directory by device and inode: the same in every mount namespace and below every root.

@@ -13,10 +13,11 @@
 //! A log without its first bytes goes from the index too: its server was killed as it made it. No log that is there is removed.
 //! Logs that miss one in their middle were not removed by a server: they stay as they are.
 
-use std::fs::{self, OpenOptions};
 use std::io::{self, Read as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+
+use regent_sys::fs::{self, OpenOptions};
 
 use crate::account::Account;
 use crate::error::Error;

@@ -10,6 +10,8 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use regent_sys::fs;
+
 use crate::account::Account;
 use crate::data_dir::{UNFINISHED, exists, rename};
 use crate::error::Error;
@@ -55,7 +57,7 @@ pub(crate) fn take_in(options: &Options, account: Option<&Account>, (now, life):
 
 fn life_of(data: &Path) -> Result<Option<u64>, Error> {
     let path = data.join(LIFE);
-    match std::fs::read_to_string(&path) {
+    match fs::read_to_string(&path) {
         Ok(text) => Ok(text.trim().parse().ok()),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Error::path("read", &path)(error)),

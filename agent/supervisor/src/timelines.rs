@@ -17,10 +17,11 @@
 //! start, the server would go for that timeline, though its own history may have left the way there: it would not start, or replay
 //! more than it may. It is fetched again.
 
-use std::fs::{self, File, OpenOptions};
 use std::io::Read as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+
+use regent_sys::fs::{self, File, OpenOptions};
 
 use crate::account::Account;
 use crate::error::Error;

@@ -1,8 +1,9 @@
 //! Where the tools of the database image lie: beside the server's program, on PATH, or where Debian puts PostgreSQL's.
 
-use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+
+use regent_sys::fs;
 
 use crate::error::Error;
 use crate::older;

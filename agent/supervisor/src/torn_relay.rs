@@ -8,7 +8,6 @@
 //!   relay.000005   of the next server           a transaction without its end is rolled back, as after a lost connection
 //! ```
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{BufReader, ErrorKind, Read as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
@@ -17,6 +16,7 @@ use crate::error::Error;
 use crate::files::no_follow;
 use crate::relay::RELAY_LOG;
 use regent_logformat::binlog::{FORMAT, HEADER, Header, MAGIC};
+use regent_sys::fs::{self, File, OpenOptions};
 
 /// No server sends a larger one.
 const EVENT_MAX: u64 = (1 << 30) + (64 << 20);
@@ -34,7 +34,7 @@ pub fn cut(data_dir: &Path) -> Result<u64, Error> {
         Err(error) => return Err(Error::path("read", &index)(error)),
     };
     let Some(newest) = names.lines().last().filter(|name| !name.is_empty()) else { return Ok(0) };
-    let path = data_dir.join(newest);
+    let path = fs::named_in(data_dir, newest).map_err(Error::path("read", &index))?;
     let file = match OpenOptions::new().read(true).write(true).custom_flags(no_follow()).open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(0),

@@ -2,10 +2,10 @@
 //!
 //! It reads several files per process, so it has its own thread: lease renewals pass through the main loop.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
+use regent_sys::fs;
 use rustix::process::Pid;
 
 use crate::clock::Clocks;

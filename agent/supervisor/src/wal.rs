@@ -21,11 +21,12 @@ mod boundary;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
+
+use regent_sys::fs::{self, File, OpenOptions};
 
 use crate::error::Error;
 

@@ -1,5 +1,7 @@
 //! Who may give the supervisor orders, and who is taken for it.
 
+#![allow(clippy::disallowed_methods)]
+
 #[path = "support/world.rs"]
 mod world;
 

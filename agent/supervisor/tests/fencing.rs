@@ -1,6 +1,6 @@
 //! The dead-man's switch and the process tree, with real processes.
 
-#![allow(missing_docs, clippy::unwrap_used)]
+#![allow(clippy::disallowed_methods, missing_docs, clippy::unwrap_used)]
 
 #[path = "support/world.rs"]
 mod support;

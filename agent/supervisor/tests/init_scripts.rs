@@ -1,5 +1,7 @@
 //! The program that runs the scripts of a first start, with a client that only notes what it is given.
 
+#![allow(clippy::disallowed_methods)]
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! Jobs on the data directory, and real servers in a root directory of their own.
 
-#![allow(missing_docs, clippy::unwrap_used)]
+#![allow(clippy::disallowed_methods, missing_docs, clippy::unwrap_used)]
 
 #[path = "support/world.rs"]
 mod support;
@@ -60,6 +60,20 @@ fn a_tool_gets_its_secrets_tells_its_progress_and_leaves_no_secret_behind() {
         assert!(!secret.exists());
         assert!(!world.dir.path().join("run/supervisor.sock.secrets").exists());
     });
+}
+
+/// The launcher may be root, and `LD_PRELOAD` would run the agent's code in it.
+#[test]
+fn the_agents_variables_reach_the_tool_but_not_the_launchers_loader() {
+    let world = World::new("auto", IDLE);
+    tool(&world, "initdb", "");
+    let mut job = order(Tool::Initdb, &[]);
+    if let Job::Tool { env, .. } = &mut job {
+        *env = vec![("LD_SHOW_AUXV".into(), "1".into())];
+    }
+    let Ok(Done::JobDone { tail, .. }) = world.agent().ask(Ask::Run(job)) else { panic!("the tool did not run") };
+    let loaded: Vec<&str> = tail.lines().filter(|line| line.starts_with("AT_EXECFN")).collect();
+    assert!(matches!(loaded[..], [tool] if tool.ends_with("initdb")), "{loaded:?}");
 }
 
 #[test]

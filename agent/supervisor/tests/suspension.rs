@@ -1,6 +1,6 @@
 //! Fencing by suspension, with real processes.
 
-#![allow(missing_docs, clippy::unwrap_used)]
+#![allow(clippy::disallowed_methods, missing_docs, clippy::unwrap_used)]
 
 #[path = "support/world.rs"]
 mod support;

@@ -21,5 +21,5 @@ pub fn commit() -> &'static str {
 /// Whether the binary of process `pid` was replaced or removed since its start. False if `/proc` does not tell.
 #[must_use]
 pub fn is_replaced(pid: u32) -> bool {
-    std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
+    crate::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
 }

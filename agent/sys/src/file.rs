@@ -2,10 +2,11 @@
 //!
 //! The temporary file has a fixed name, so a killed process leaves at most one behind, and the next write removes it.
 
-use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+
+use crate::fs::{self, File, OpenOptions, Permissions};
 
 /// The mode of a file that only its owner can read.
 pub const PRIVATE: u32 = 0o600;
@@ -31,13 +32,15 @@ pub fn replace(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Resul
     // A binary that is open for writing cannot be executed.
     drop(file);
     fs::rename(partial, path)?;
-    File::open(path.with_file_name("."))?.sync_all()
+    OpenOptions::new().read(true).open(path.with_file_name("."))?.sync_all()
 }
 
 /// Creates an empty file for another user's process, whatever the umask is.
 pub fn create_shared(path: &Path) -> io::Result<File> {
     let file = create(path, PRIVATE)?;
-    file.set_permissions(Permissions::from_mode(0o664))?;
+    // Where two users exchange files, the directory's mode keeps others out, and the file may not get their common group.
+    let is_exchanged = fs::metadata(path.with_file_name("."))?.permissions().mode() & 0o020 != 0;
+    file.set_permissions(Permissions::from_mode(if is_exchanged { 0o664 } else { 0o660 }))?;
     Ok(file)
 }
 
@@ -45,7 +48,7 @@ pub fn create_shared(path: &Path) -> io::Result<File> {
 fn create(path: &Path, mode: u32) -> io::Result<File> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => File::options().write(true).create_new(true).mode(mode).open(path),
+        _ => OpenOptions::new().write(true).create_new(true).mode(mode).open(path),
     }
 }
 

@@ -1,6 +1,14 @@
 //! Small helpers that the agent, `regentctl` and the controller share.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod build;
 pub mod duration;
 pub mod file;
+#[cfg(target_os = "linux")]
+pub mod fs;
 pub mod port;
+
+// Only `regentctl` runs elsewhere.
+#[cfg(not(target_os = "linux"))]
+use std::fs;

@@ -1,9 +1,10 @@
 //! Reads and edits the SQL statements in a relay log.
 
-use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+
+use regent_sys::fs::OpenOptions;
 
 use super::events::number;
 use super::scheduled::{self, IsDisabled};
@@ -21,7 +22,7 @@ pub(crate) fn prepare_replay(path: &Path, events: &mut IsDisabled) -> io::Result
 
 /// Calls `visitor` with the default database and the text of each statement. It returns whether it has edited the text.
 fn visit(path: &Path, mut visitor: impl FnMut(&[u8], &mut [u8]) -> bool) -> io::Result<()> {
-    let file = File::options().read(true).write(true).open(path)?;
+    let file = OpenOptions::new().read(true).write(true).open(path)?;
     let (mut reader, mut offset) = (BufReader::new(&file), MAGIC.len() as u64);
     reader.seek_relative(offset.cast_signed())?;
     while !reader.fill_buf()?.is_empty() {

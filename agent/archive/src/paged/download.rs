@@ -1,13 +1,13 @@
 //! Restores a paged backup: creates its files, then writes the pages of its chain, oldest backup first.
 
 use std::collections::BTreeMap;
-use std::fs::{OpenOptions, Permissions};
 use std::io;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use regent_sys::fs::{self, OpenOptions, Permissions};
 
 use super::format::{Index, Run, runs};
 use crate::error::Error;
@@ -106,7 +106,8 @@ impl Target {
     fn set_modes(&self) -> Result<(), Error> {
         self.files.iter().try_for_each(|(path, (_, mode))| {
             let path = self.root.join(path);
-            std::fs::set_permissions(&path, Permissions::from_mode(*mode)).map_err(Error::local("set the mode of", &path))
+            fs::set_permissions(&path, Permissions::from_mode(mode & parts::FILE_MODES))
+                .map_err(Error::local("set the mode of", &path))
         })
     }
 }

@@ -1,10 +1,11 @@
 //! The page hashes of a parent backup. They take 0.2 % of the database's size, so they are in a temporary file. Blocks.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+
+use regent_sys::fs::{self, File};
 
 use super::format::{Index, Run, hash_bytes};
 use crate::error::Error;
@@ -25,7 +26,7 @@ impl PageHashes {
             ranges.insert(path.to_owned(), end..end + hash_bytes(size));
             end += hash_bytes(size);
         }
-        let file = tempfile::tempfile_in(directory).and_then(|file| file.set_len(end).map(|()| file));
+        let file = fs::pin(directory).and_then(tempfile::tempfile_in).and_then(|file| file.set_len(end).map(|()| file));
         Ok(Self {
             file: file.map_err(Error::local("create a temporary file in", directory))?,
             directory: directory.to_owned(),

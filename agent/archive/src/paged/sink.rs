@@ -1,11 +1,11 @@
 //! Cuts incoming files into pages, and packs the changed pages into parts. Blocks.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use regent_sys::fs;
 use tokio::sync::mpsc;
 
 use super::format::{HASH, Index, PAGE, PartBuilder, hash, hash_bytes};
@@ -92,7 +92,7 @@ impl Sink {
             match item {
                 Item::File { path, mode, offset: 0, .. } => {
                     let full = root.join(&path);
-                    self.file(&path, mode, File::open(&full).map_err(Error::local("read", &full))?)?;
+                    self.file(&path, mode, fs::open(&full).map_err(Error::local("read", &full))?)?;
                 }
                 Item::File { .. } => {}
                 Item::Folder { .. } | Item::Link { .. } => self.add(item)?,

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, future, stream};
 use jiff::Timestamp;
+use regent_sys::fs;
 
 use super::writers::Writers;
 use super::{Place, Progress, Told, blocking, prepare};
@@ -157,7 +158,7 @@ impl Place {
         }
         let target = into.to_owned();
         blocking(move || {
-            let synced = std::fs::File::open(&target).and_then(|root| rustix::fs::syncfs(root).map_err(io::Error::from));
+            let synced = fs::open(&target).and_then(|root| rustix::fs::syncfs(root).map_err(io::Error::from));
             synced.map_err(Error::local("write to the disk", &target))
         })
         .await?;

@@ -10,11 +10,11 @@ use std::time::Duration;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
-use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig};
 use regent_core::Reason;
 
+use super::directory::Directory;
 use super::http::{APPLIED, Connector};
 use crate::error::Error;
 
@@ -110,8 +110,8 @@ pub(super) fn build(url: &str, mut options: Options) -> Result<(Arc<dyn ObjectSt
                     .tag(format!("backup.store: there is no directory {0}: create or mount it first", directory.display())),
             ));
         }
-        let store = LocalFileSystem::new_with_prefix(directory).map_err(|error| wrong(error.to_string()))?;
-        return Ok((Arc::new(store.with_fsync(true)), Path::default()));
+        let store = Directory::open(directory).map_err(|error| wrong(error.to_string()))?;
+        return Ok((Arc::new(store), Path::default()));
     }
     let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
     if bucket.is_empty() {

@@ -1,6 +1,5 @@
 //! Follows the binlog files of MySQL and MariaDB through their index file.
 
-use std::fs::File;
 use std::io::Read as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -8,6 +7,7 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 use regent_core::EngineKind;
 use regent_core::position::Position;
+use regent_sys::fs::{self, File};
 
 use super::{Begins, Failed, Fresh, failed};
 use crate::binlog::{Stop, Walk};
@@ -65,10 +65,13 @@ impl Tail {
     }
 
     pub(super) fn resume(data: &Path, engine: EngineKind, last: &Extent, reaches: &Position) -> Result<Self, Failed> {
+        if last.file.contains('/') {
+            return Err(Error::damaged("the binlog archive", "it names a file outside the data directory").into());
+        }
         let mut tail = Self::new(data, engine, &last.file, reaches.clone());
         let end = last.offset + last.bytes;
         let path = data.join(&last.file);
-        let file = File::open(&path).map_err(failed("read", &path))?;
+        let file = fs::open(&path).map_err(failed("read", &path))?;
         while tail.walk.offset() < end {
             let size = usize::try_from(end - tail.walk.offset()).unwrap_or(BUFFER).min(BUFFER);
             let mut bytes = vec![0; size];
@@ -95,7 +98,7 @@ impl Tail {
     /// Passes what is not to be sent, without its bytes.
     fn skip(&mut self, wanted: &mut dyn FnMut(&crate::binlog::Begins) -> bool) -> Result<(), Failed> {
         let path = self.data.join(&self.file);
-        let file = File::open(&path).map_err(failed("read", &path))?;
+        let file = fs::open(&path).map_err(failed("read", &path))?;
         let mut bytes = vec![0; BUFFER];
         loop {
             let read = file.read_at(&mut bytes, self.walk.offset()).map_err(failed("read", &path))?;
@@ -137,7 +140,7 @@ impl Tail {
             // Asked first: a file that has a successor is complete when it is read.
             let next = self.successor()?;
             let path = self.data.join(&self.file);
-            let file = File::open(&path).map_err(failed("read", &path))?;
+            let file = fs::open(&path).map_err(failed("read", &path))?;
             if self.engine == EngineKind::Mariadb {
                 // It tells of transactions that a power cut could still undo.
                 file.sync_data().map_err(failed("write to the disk", &path))?;
@@ -218,6 +221,6 @@ fn read_at(file: &File, offset: u64, most: usize, into: &mut Vec<u8>) -> std::io
 /// The binary logs, oldest first.
 fn names(data: &Path) -> Result<Vec<String>, Failed> {
     let path = data.join(INDEX);
-    let text = std::fs::read_to_string(&path).map_err(failed("read", &path))?;
+    let text = fs::read_to_string(&path).map_err(failed("read", &path))?;
     Ok(text.lines().filter_map(|line| line.rsplit('/').next()).filter(|name| !name.is_empty()).map(str::to_owned).collect())
 }

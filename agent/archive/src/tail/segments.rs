@@ -1,10 +1,10 @@
 //! Follows PostgreSQL's WAL segments and timeline history files.
 
-use std::fs::File;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use regent_core::position::{Lsn, Position, WalPosition};
+use regent_sys::fs;
 
 use super::{Begins, Failed, Fresh, failed};
 use crate::files::{segment, settle};
@@ -78,7 +78,7 @@ impl Tail {
         for timeline in std::mem::take(&mut self.histories) {
             let name = format!("{timeline:08X}.history");
             // A member that was copied lacks those of long ago.
-            if let Ok(history) = std::fs::read(self.wal.join(&name)) {
+            if let Ok(history) = fs::read(self.wal.join(&name)) {
                 extents.push(Extent { file: name, offset: 0, bytes: history.len() as u64 });
                 bytes.extend(history);
             }
@@ -88,7 +88,7 @@ impl Tail {
             let path = self.wal.join(&name);
             let room = (most - bytes.len()) as u64;
             let some = (self.size - offset).min(held.lsn.0 - self.next).min(room);
-            let file = File::open(&path).map_err(failed("read", &path))?;
+            let file = fs::open(&path).map_err(failed("read", &path))?;
             let begun = bytes.len();
             bytes.resize(begun + usize::try_from(some).unwrap_or(0), 0);
             file.read_exact_at(&mut bytes[begun..], offset).map_err(failed("read", &path))?;
@@ -119,7 +119,7 @@ impl Tail {
 
 /// All segments of a server have one size.
 fn segment_size(wal: &Path) -> Result<u64, Failed> {
-    let files = std::fs::read_dir(wal).map_err(failed("read", wal))?.filter_map(Result::ok);
+    let files = fs::read_dir(wal).map_err(failed("read", wal))?.filter_map(Result::ok);
     let segment =
         files.filter(|file| file.file_name().to_str().is_some_and(|name| name.len() == 24)).find_map(|file| file.metadata().ok());
     segment

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
+use regent_sys::fs;
 
 use super::Window;
 use crate::layout::Extent;
@@ -71,7 +72,7 @@ impl State {
     }
 
     fn newest(&self) -> Option<(u64, u64)> {
-        let file = number(std::fs::read_to_string(self.data.join("binlog.index")).ok()?.lines().next_back()?)?;
+        let file = number(fs::read_to_string(self.data.join("binlog.index")).ok()?.lines().next_back()?)?;
         Some((file, self.path(file).metadata().ok()?.len()))
     }
 

@@ -4,6 +4,7 @@ mod address_rules;
 mod availability;
 mod backups;
 mod hosts;
+mod permissions;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +22,7 @@ enum Check {
     EachMember(fn(&Facts, &MemberView) -> Verdicts),
 }
 
-const CHECKS: [(&str, Check); 15] = [
+const CHECKS: [(&str, Check); 16] = [
     ("primary", Check::Cluster(availability::primary)),
     ("quorum", Check::Cluster(availability::quorum)),
     ("failover", Check::Cluster(availability::failover)),
@@ -37,6 +38,7 @@ const CHECKS: [(&str, Check); 15] = [
     ("certificates", Check::EachMember(hosts::certificate)),
     ("backups", Check::Cluster(backups::repository)),
     ("backups", Check::EachMember(backups::archiver)),
+    ("backups", Check::EachMember(permissions::repository)),
 ];
 
 /// In a stopped cluster, these checks would only report the stop as a fault of each member.

@@ -14,6 +14,7 @@ use regent_core::view::ClusterView;
 use regent_node::config::source::Source;
 use regent_node::config::{Backup, Config};
 use regent_node::state::backup_status;
+use regent_sys::fs;
 use tokio::time::Instant;
 
 use super::backup_schedule::BackupSchedule;
@@ -108,7 +109,7 @@ impl BaseBackups {
                 return;
             }
         }
-        let _taken = std::fs::remove_file(&self.wanted);
+        let _taken = fs::remove_file(&self.wanted);
         let _of_a_run_by_hand = report::take_failure(&self.directory);
         let program = regent_node::own_binary::path();
         match Command::new(program).arg("backup").args(&self.settings).spawn() {

@@ -10,7 +10,6 @@
 //! number of attempts.
 
 use std::ffi::OsString;
-use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -20,6 +19,7 @@ use anyhow::{Context as _, ensure};
 use regent_node::config::source::Source;
 use regent_node::state::restore_request::{RestoreRequest, RestoreResult, SAID, WANTED};
 use regent_sys::file::{create_shared, write_shared};
+use regent_sys::fs;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use serde::{Deserialize, Serialize};
 use tokio::net::unix::pipe;

@@ -38,6 +38,8 @@ pub(super) struct Status {
     log_error: String,
     /// Why the last base was not made here, and when it was begun: until anybody has made a later one.
     failed: Option<(String, Timestamp)>,
+    world_readable: bool,
+    permission_check: Option<std::thread::JoinHandle<bool>>,
 }
 
 /// What was seen of the store since this member stores the log.
@@ -103,6 +105,8 @@ impl Status {
             serves: false,
             log_error: String::new(),
             failed: None,
+            world_readable: false,
+            permission_check: None,
         }
     }
 
@@ -143,6 +147,17 @@ impl Status {
             (self.store.gap, self.store.follows) = (Some(Instant::now()), false);
         }
         self.extend();
+    }
+
+    /// Notes whether other users can read the backups. It reports the previous check, because a hung mount must delay nothing.
+    pub(super) fn check_permissions(&mut self, cluster: &str) {
+        if let Some(ended) = self.permission_check.take_if(|check| check.is_finished()) {
+            self.world_readable = ended.join().unwrap_or(false);
+        }
+        if self.permission_check.is_none() && self.asked.url().starts_with("file://") {
+            let (store, cluster) = (self.asked.clone(), cluster.to_owned());
+            self.permission_check = std::thread::Builder::new().spawn(move || store.is_world_readable(&cluster)).ok();
+        }
     }
 
     pub(super) fn host_trouble(&mut self, trouble: String) {
@@ -245,6 +260,7 @@ impl Status {
     pub(super) async fn write(&mut self) {
         self.now.requests = self.asked.requests().and(self.others);
         self.now.at_ms = ms(Timestamp::now());
+        self.now.world_readable = self.world_readable;
         self.now.kept = restore::keeps(&self.data);
         self.now.log_room = disk_reserve::free(&self.log).ok();
         write(&self.file, &self.now).await;

@@ -6,7 +6,6 @@
 //!
 //! Promotion comes after the upload. Otherwise the copy would diverge, and WAL or binlog archived later would not apply to it.
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -20,7 +19,7 @@ use regent_node::config::{Config, Method};
 use regent_node::server::temporary::TemporaryServer;
 use regent_supervisor::protocol::{Ask, Job};
 use regent_sys::file::with_suffix;
-use rustix::fs::{CWD, FileType, Mode, mknodat};
+use regent_sys::fs;
 
 use super::copy_limits::Limited;
 use super::donor::CopyDonor;
@@ -176,9 +175,7 @@ async fn copy(server: &TemporaryServer, config: &Config, me: MemberId, donor: &D
 
 /// One that everybody may use who sees it.
 pub(crate) fn make_pipe(path: &Path) -> anyhow::Result<()> {
-    mknodat(CWD, path, FileType::Fifo, Mode::from_raw_mode(0o666), 0).context("cannot create a pipe")?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))
-        .context("cannot give the server's user access to the pipe")
+    fs::create_fifo(path).context("cannot create a pipe")
 }
 
 async fn try_out(server: &TemporaryServer) -> anyhow::Result<()> {

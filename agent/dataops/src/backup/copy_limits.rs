@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use regent_engine::{EngineError, Host};
 use regent_node::config::{Backup, Config};
 use regent_supervisor::protocol::{Ask, Done, Job, Tool};
+use regent_sys::fs::{self, OpenOptions};
 use tokio::io::{AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe;
 use tokio::time::{MissedTickBehavior, interval};
@@ -45,9 +46,10 @@ fn arguments(tool: Tool, Backup { max_rate_mb, threads, .. }: &Backup) -> [Optio
 
 /// Copies one named pipe into another at `rate_mb` MiB/s, until the writer closes the first.
 pub(super) async fn relay(from: &Path, to: &Path, rate_mb: u32) -> io::Result<()> {
-    let mut from = BufReader::with_capacity(64 << 10, pipe::OpenOptions::new().open_receiver(from)?);
+    let mut from =
+        BufReader::with_capacity(64 << 10, pipe::Receiver::from_file(fs::open_fifo(from, OpenOptions::new().read(true))?)?);
     // Its reader may not have started yet.
-    let mut to = pipe::OpenOptions::new().read_write(true).open_sender(to)?;
+    let mut to = pipe::Sender::from_file(fs::open_fifo(to, OpenOptions::new().read(true).write(true))?)?;
     let mut pace = interval(Duration::from_secs(1) / 16);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while tokio::io::copy_buf(&mut (&mut from).take(u64::from(rate_mb) << 16), &mut to).await? > 0 {

@@ -1,6 +1,5 @@
 //! Runs `mariadb-backup` beside the member's server. It has its own supervisor, because a supervisor runs one job at a time.
 
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use regent_node::server::temporary::TemporaryServer;
 use regent_node::setup::engine_of;
 use regent_supervisor::protocol::{Ask, Done, Job};
 use regent_sys::file::with_suffix;
+use regent_sys::fs;
 
 use super::base::make_pipe;
 use super::copy_limits::{Limited, relay};
@@ -37,7 +37,8 @@ impl CopyDonor {
         let data = settings.data_dir.clone();
         let supervisor = TemporaryServer::open(config, me, &with_suffix(&data, ".from"), "d").await?;
         // The tool looks for the server in its own run directory.
-        symlink(settings.run_dir.join(SOCKET), supervisor.run_dir().join(SOCKET)).context("cannot expose the server's socket")?;
+        fs::symlink(settings.run_dir.join(SOCKET), supervisor.run_dir().join(SOCKET))
+            .context("cannot expose the server's socket")?;
         supervisor.run_dir().clone_into(&mut settings.run_dir);
         let pipe = supervisor.run_dir().join("copy.fifo");
         make_pipe(&pipe)?;
@@ -53,7 +54,7 @@ impl CopyDonor {
     ) -> anyhow::Result<impl Future<Output = Result<(), EngineError>>> {
         match rate_mb {
             Some(_) => make_pipe(to)?,
-            None => std::fs::hard_link(&self.pipe, to).context("cannot create a pipe")?,
+            None => fs::hard_link(&self.pipe, to).context("cannot create a pipe")?,
         }
         Ok(async move {
             let Some(rate_mb) = rate_mb else { return Ok(()) };

@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use regent_supervisor::used_bytes;
+use regent_sys::fs;
 use tokio::time::{Instant, sleep};
 
 /// Where words are left ([`regent_node::state::exchange`]).
@@ -43,7 +44,7 @@ impl Heartbeat {
         }
         *last = Some(Instant::now());
         // Without it the backup has less time.
-        if let Err(error) = std::fs::write(&self.file, std::process::id().to_string()) {
+        if let Err(error) = regent_sys::file::write_shared(&self.file, std::process::id().to_string()) {
             tracing::debug!(%error, "Cannot write the backup heartbeat");
         }
     }
@@ -90,7 +91,7 @@ impl HeartbeatMonitor {
 }
 
 fn touched(file: &Path) -> Option<SystemTime> {
-    std::fs::metadata(file).and_then(|meta| meta.modified()).ok()
+    fs::metadata(file).and_then(|meta| meta.modified()).ok()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::path::Path;
 use regent_archive::Store;
 use regent_core::backup::Requests;
 use regent_sys::file::write_shared;
+use regent_sys::fs;
 
 const FILE: &str = "backup-requests.json";
 const FAILURE: &str = "backup-failure";
@@ -23,8 +24,8 @@ pub(crate) fn leave(directory: &Path, store: &Store) {
 /// Takes them, once. `beside`: a file of that directory.
 pub(crate) fn take(beside: &Path) -> Requests {
     let path = beside.with_file_name(FILE);
-    let left = std::fs::read(&path).ok().and_then(|left| serde_json::from_slice(&left).ok());
-    let _taken = std::fs::remove_file(path);
+    let left = fs::read(&path).ok().and_then(|left| serde_json::from_slice(&left).ok());
+    let _taken = fs::remove_file(path);
     left.unwrap_or_default()
 }
 
@@ -40,8 +41,8 @@ pub(crate) fn leave_failure(directory: &Path, error: &anyhow::Error) {
 /// Takes that, once.
 pub(crate) fn take_failure(directory: &Path) -> Option<String> {
     let path = directory.join(FAILURE);
-    let left = std::fs::read_to_string(&path).ok();
-    let _taken = std::fs::remove_file(path);
+    let left = fs::read_to_string(&path).ok();
+    let _taken = fs::remove_file(path);
     left
 }
 

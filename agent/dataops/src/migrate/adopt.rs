@@ -18,9 +18,8 @@ mod restart_source;
 mod rules;
 mod undo;
 
-use std::fs;
 use std::io::Write as _;
-use std::os::unix::fs::{MetadataExt, chown};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -33,6 +32,7 @@ use regent_engine::Finding;
 use regent_node::config::source::Source;
 use regent_node::config::{Config, Database};
 use regent_node::server::temporary::TemporaryServer;
+use regent_sys::fs;
 use report::Report;
 
 use crate::server_version;
@@ -136,7 +136,8 @@ fn in_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Resul
 /// Asks the old server, and tells what was found out. `None`: that was all.
 fn examine(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Result<Option<Journal>> {
     let from = args.from.clone().unwrap_or_else(|| database.data_dir.clone());
-    let from = from.canonicalize().with_context(|| format!("{}: specify the old data directory with --from", from.display()))?;
+    let from =
+        fs::canonicalize(&from).with_context(|| format!("{}: specify the old data directory with --from", from.display()))?;
     let place = DataDirFacts::look(config, database, &from)?;
     let mut findings = place.judge();
     findings.extend(mounts::image_layer(&from).filter(|_| from != database.data_dir));
@@ -181,10 +182,12 @@ fn examine(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Re
         refused == 0,
         Reason::SourceNotEligible.tag(format!("the adoption is blocked by {refused} of these findings; nothing was changed"))
     );
+    let mut journal = Journal::new(config, from, database.data_dir.clone(), old.heritage, args.stop_unit.clone());
+    // They are read again after the stop, which is too late to find one unreadable.
+    journal.keep_files(config.engine)?;
     if args.dry_run {
         return Ok(None);
     }
-    let mut journal = Journal::new(config, from, database.data_dir.clone(), old.heritage, args.stop_unit.clone());
     journal.doors = doors;
     journal.write(&config.directory)?;
     Ok(Some(journal))
@@ -291,7 +294,7 @@ fn write_settings(config: &Config, journal: &Journal) -> anyhow::Result<()> {
     if journal.old.settings.is_empty() {
         text += "{}\n";
     }
-    let mut out = fs::File::create(file).with_context(|| format!("cannot write {}", file.display()))?;
+    let mut out = fs::create(file).with_context(|| format!("cannot write {}", file.display()))?;
     out.write_all(text.as_bytes()).and_then(|()| out.sync_all()).with_context(|| format!("cannot write {}", file.display()))
 }
 
@@ -307,11 +310,11 @@ fn move_data(from: &Path, to: &Path) -> anyhow::Result<()> {
     if !parent.exists() {
         let owner = fs::metadata(from)?;
         fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
-        chown(parent, Some(owner.uid()), Some(owner.gid()))?;
+        fs::chown(parent, Some(owner.uid()), Some(owner.gid()))?;
     }
     fs::rename(from, to).with_context(|| format!("cannot rename {} to {}", from.display(), to.display()))?;
     for dir in [Some(parent), from.parent()].into_iter().flatten() {
-        fs::File::open(dir)?.sync_all()?;
+        fs::open(dir)?.sync_all()?;
     }
     Ok(())
 }

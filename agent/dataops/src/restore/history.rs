@@ -5,10 +5,10 @@ use std::path::Path;
 use regent_archive::{Agent, Whose};
 use regent_consensus::Identity;
 use regent_node::config::Config;
+use regent_supervisor::cluster_marker;
 use regent_sys::file::with_suffix;
 
 use super::rollback::BEFORE;
-use crate::backup::OWNER;
 
 /// `from`, `founding`: what a person has named.
 pub(super) async fn whose(config: &Config, from: Option<&str>, founding: Option<&str>) -> Whose {
@@ -31,10 +31,7 @@ pub(super) async fn whose(config: &Config, from: Option<&str>, founding: Option<
 /// What lies on this member's disks says it, also where a restore was interrupted that had set it aside.
 fn own(config: &Config) -> Option<String> {
     let both = |path: &Path| [path.to_owned(), with_suffix(path, BEFORE)];
-    let of_data = |data: &Path| {
-        let owner = std::fs::read_to_string(data.join(OWNER)).ok()?;
-        Some(owner.trim().to_owned()).filter(|owner| !owner.is_empty())
-    };
+    let of_data = |data: &Path| cluster_marker::read(data).ok().flatten();
     let mut data = config.database.iter().flat_map(|database| both(&database.data_dir));
     both(&config.directory).iter().find_map(|path| cluster_id(path)).or_else(|| data.find_map(|path| of_data(&path)))
 }

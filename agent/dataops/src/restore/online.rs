@@ -13,6 +13,7 @@ use regent_engine::{Secret, parts_data};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_sys::file::with_suffix;
+use regent_sys::fs;
 
 use super::TargetArgs;
 use super::plan::RestorePlan;
@@ -38,7 +39,7 @@ pub(crate) fn keeps(data: &Path) -> bool {
 fn beside_with(data: &Path, end: &str) -> Vec<PathBuf> {
     let start = with_suffix(data, end);
     let Some((folder, start)) = start.parent().zip(start.file_name().and_then(|name| name.to_str())) else { return Vec::new() };
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     entries
         .filter(|entry| entry.file_name().to_str().is_some_and(|name| name.starts_with(start)))
         .map(|entry| entry.path())
@@ -131,7 +132,7 @@ pub(super) async fn end(config: &Config, wish: &TargetArgs) -> anyhow::Result<()
         return Ok(());
     }
     let counts = Agent::new(config.listen.host, config.listen.api)?.cluster().await?.life;
-    let here = std::fs::read_to_string(data.join(".regent-life")).ok().and_then(|text| text.trim().parse::<u64>().ok());
+    let here = fs::read_to_string(data.join(".regent-life")).ok().and_then(|text| text.trim().parse::<u64>().ok());
     ensure!(
         data.exists() && here.is_none_or(|life| life == counts),
         "the retained data are the cluster's current data, and are put back automatically: retry after that"
@@ -140,7 +141,7 @@ pub(super) async fn end(config: &Config, wish: &TargetArgs) -> anyhow::Result<()
         // At once: half a database is nothing to go back to.
         let Some((of, life)) = path.file_name().and_then(|name| name.to_str()?.rsplit_once(KEPT)) else { continue };
         let gone = path.with_file_name(format!("{of}{GONE}{life}"));
-        std::fs::rename(&path, &gone).with_context(|| format!("cannot rename {} to {}", path.display(), gone.display()))?;
+        fs::rename(&path, &gone).with_context(|| format!("cannot rename {} to {}", path.display(), gone.display()))?;
     }
     for path in beside_with(data, GONE) {
         tokio::task::spawn_blocking(move || super::rollback::remove(&path)).await??;
@@ -158,7 +159,7 @@ pub(crate) async fn forget(config: &Config, me: MemberId) -> anyhow::Result<()> 
     let ready = &ready_place(data);
     if ready.exists() {
         // What is removed in part must not be taken in.
-        let mark = std::fs::File::create(with_suffix(ready, ".unfinished")).context("cannot mark the data for deletion")?;
+        let mark = fs::create(with_suffix(ready, ".unfinished")).context("cannot mark the data for deletion")?;
         mark.sync_all()?;
     }
     let server = TemporaryServer::open(config, me, ready, "r").await?;

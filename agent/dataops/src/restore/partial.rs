@@ -16,6 +16,7 @@ use regent_node::disk_reserve;
 use regent_node::server::temporary::TemporaryServer;
 use regent_node::setup::engine_of;
 use regent_sys::file::with_suffix;
+use regent_sys::fs::{self, OpenOptions};
 use tokio::io::AsyncWriteExt as _;
 
 use super::plan::RestorePlan;
@@ -146,7 +147,7 @@ impl Only {
         is_free()?;
         let (partial, cannot) =
             (with_suffix(file, &format!(".partial-{}", std::process::id())), || format!("cannot write {}", file.display()));
-        let new = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&partial).with_context(cannot)?;
+        let new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial).with_context(cannot)?;
         let (mut output, mut nowhere) = (tokio::fs::File::from_std(new), tokio::io::sink());
         let written = with_restored(member, scratch::ONLY, backup, async |server, _| {
             let script = if dry_run { Script(&mut nowhere) } else { Script(&mut output) };
@@ -154,12 +155,12 @@ impl Only {
             output.flush().await.and(output.sync_all().await).with_context(cannot)?;
             is_free()?;
             if !dry_run {
-                std::fs::rename(&partial, file).with_context(cannot)?;
+                fs::rename(&partial, file).with_context(cannot)?;
             }
             Ok(report)
         })
         .await;
-        let _renamed = std::fs::remove_file(&partial);
+        let _renamed = fs::remove_file(&partial);
         written
     }
 

@@ -11,7 +11,6 @@
 mod homes;
 mod witness;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,6 +22,7 @@ use regent_core::{MemberId, Reason};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_sys::file::with_suffix;
+use regent_sys::fs;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 

@@ -1,13 +1,13 @@
 //! `--tablespace-mapping`: moves restored tablespaces out of the data directory.
 
-use std::fs;
-use std::os::unix::fs::{MetadataExt as _, chown, symlink};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::str::FromStr;
 
 use anyhow::{Context as _, ensure};
+use regent_node::config::Config;
 use regent_supervisor::homes::original_locations;
+use regent_sys::fs;
 
 /// The original location of a tablespace, and its new one.
 #[derive(Clone, Debug)]
@@ -54,15 +54,17 @@ pub(super) fn check_known(data: &Path, mappings: &[Mapping]) -> anyhow::Result<(
 }
 
 /// Moves the mapped tablespaces of a stopped server. Returns where each tablespace lies.
-pub(super) fn apply(data: &Path, mappings: &[Mapping]) -> anyhow::Result<Vec<String>> {
+pub(super) fn apply(config: &Config, data: &Path, mappings: &[Mapping]) -> anyhow::Result<Vec<String>> {
     check(mappings)?;
     let mut notes = Vec::new();
     for (oid, old) in original_locations(data)? {
         let inside = data.join(format!("pg_tblspc/{oid}"));
         if inside.symlink_metadata().is_ok_and(|about| about.is_dir()) {
             let new = mappings.iter().find(|mapping| mapping.old == old).map(|mapping| &mapping.new);
-            new.map(|new| move_out(&inside, new).with_context(|| format!("cannot move a tablespace to {}", new.display())))
-                .transpose()?;
+            new.map(|new| {
+                move_out(config, &inside, new).with_context(|| format!("cannot move a tablespace to {}", new.display()))
+            })
+            .transpose()?;
             let now = new.map_or_else(|| format!("pg_tblspc/{oid} of the data directory"), |new| new.display().to_string());
             notes.push(format!("the tablespace from {} now lies in {now}", old.display()));
         }
@@ -70,16 +72,17 @@ pub(super) fn apply(data: &Path, mappings: &[Mapping]) -> anyhow::Result<Vec<Str
     Ok(notes)
 }
 
-fn move_out(inside: &Path, new: &Path) -> anyhow::Result<()> {
+fn move_out(config: &Config, inside: &Path, new: &Path) -> anyhow::Result<()> {
+    let owner = fs::metadata(fs::pin(inside)?)?;
+    fs::chown(new, Some(owner.uid()), Some(owner.gid()))?;
     for entry in fs::read_dir(inside)? {
         // It crosses file systems, and keeps owners and modes.
-        let moved = Command::new("mv").arg("--").arg(entry?.path()).arg(new).output()?;
+        let moved = crate::server_user::host_tool(config, "mv")?.arg("--").arg(entry?.path()).arg(new).output()?;
         ensure!(moved.status.success(), "{}", String::from_utf8_lossy(&moved.stderr).trim());
     }
-    let owner = fs::metadata(inside)?;
-    chown(new, Some(owner.uid()), Some(owner.gid()))?;
-    rustix::fs::syncfs(fs::File::open(new)?)?;
+
+    rustix::fs::syncfs(fs::open(new)?)?;
     fs::remove_dir(inside)?;
-    symlink(new, inside)?;
-    Ok(fs::File::open(inside.with_file_name(""))?.sync_all()?)
+    fs::symlink(new, inside)?;
+    Ok(fs::open(inside.with_file_name(""))?.sync_all()?)
 }

@@ -13,6 +13,7 @@ use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_supervisor::protocol::{Ask, Done, Job, Tool};
 use regent_sys::file::with_suffix;
+use regent_sys::fs;
 
 use super::plan::RestorePlan;
 use super::replay::{self, Interrupted, Restored};
@@ -179,7 +180,7 @@ impl Target {
         };
         let replayed = replay::run(server, &choice.plan.position, &log, (made, choice.above), (Interrupted::Anew, &handover));
         let mut restored = recorded(config, choice, began, self.guard(Box::pin(replayed)).await).await?;
-        restored.notes.extend(tablespace_mapping::apply(&self.data, &self.mappings)?);
+        restored.notes.extend(tablespace_mapping::apply(config, &self.data, &self.mappings)?);
         Ok(Restored { download, ..restored })
     }
 
@@ -264,10 +265,11 @@ pub(super) async fn check_version(config: &Config, server: &TemporaryServer, the
 
 /// The same for a dry run, which starts no supervisor.
 pub(super) fn check_program(config: &Config, theirs: &str) -> anyhow::Result<()> {
-    let found = config.supervisor.as_ref().and_then(|supervisor| Some((supervisor.root.as_deref(), supervisor.command.first()?)));
-    let (root, program) =
+    let found = config.supervisor.as_ref().and_then(|supervisor| Some((supervisor, supervisor.command.first()?)));
+    let (supervisor, program) =
         found.with_context(|| Reason::ConfigInvalid.tag("`supervisor.command` is needed, for example [mysqld]"))?;
-    let said = crate::server_version::ask_version(root, program).map_err(|why| anyhow::anyhow!("{program} --version: {why}"))?;
+    let said =
+        crate::server_version::ask_version(supervisor, program).map_err(|why| anyhow::anyhow!("{program} --version: {why}"))?;
     compare_versions(config, &said, theirs)
 }
 
@@ -302,7 +304,7 @@ fn is_empty(dir: &Path) -> anyhow::Result<bool> {
 
 fn holds_only(dir: &Path, names: &[&str]) -> anyhow::Result<bool> {
     let is_named = |name: std::ffi::OsString| name.to_str().is_some_and(|name| names.contains(&name));
-    match std::fs::read_dir(dir) {
+    match fs::read_dir(dir) {
         Ok(mut entries) => Ok(entries.all(|entry| entry.is_ok_and(|entry| is_named(entry.file_name())))),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(true),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", dir.display())),

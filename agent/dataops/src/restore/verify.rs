@@ -1,7 +1,6 @@
 //! `regent verify-backup`: a restore drill on any machine, without a member's configuration or passwords.
 
 use std::collections::BTreeMap;
-use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -11,6 +10,7 @@ use clap::value_parser;
 use regent_archive::{Limits, Manifest, Store, Whose, Wish};
 use regent_core::{MemberId, Reason};
 use regent_node::config::Config;
+use regent_sys::fs::{self, Permissions};
 use serde_json::json;
 
 use super::plan::RestorePlan;
@@ -72,10 +72,10 @@ async fn verify(args: &Args) -> anyhow::Result<()> {
     let plan_ms = began.elapsed().as_millis();
     // Not in `scratch`: socket paths must be short.
     let run_dir = tempfile::Builder::new().prefix("regent-").tempdir().context("cannot create a directory: set TMPDIR")?;
-    std::fs::set_permissions(&run_dir, Permissions::from_mode(0o755))?;
+    fs::set_permissions(&run_dir, Permissions::from_mode(0o755))?;
     // The restore gives the copy's accounts this password.
     let password = tempfile::NamedTempFile::new_in(&run_dir)?;
-    std::fs::write(&password, regent_node::random::uuid().replace('-', ""))?;
+    fs::write(&password, regent_node::random::uuid().replace('-', ""))?;
     let config = args.config(&choice.base.manifest, &scratch, run_dir.path(), password.path())?;
     // A mistake on the command line must not be recorded as a bad backup.
     regent_node::setup::check_engine(&config)?;
@@ -100,7 +100,7 @@ impl Args {
             self.user.is_some() || !rustix::process::geteuid().is_root(),
             Reason::InvalidRequest.tag("a database server does not run as root: add --user mysql or --user postgres")
         );
-        self.scratch.canonicalize().ok().filter(|path| path.is_dir()).with_context(|| {
+        fs::canonicalize(&self.scratch).ok().filter(|path| path.is_dir()).with_context(|| {
             Reason::InvalidRequest.tag(format!("--scratch: there is no directory {}: create it", self.scratch.display()))
         })
     }
@@ -110,7 +110,7 @@ impl Args {
         let [scratch, run_dir, password] = [scratch, run_dir, password].map(Path::to_string_lossy);
         let mut settings: BTreeMap<String, String> = manifest.settings.clone().unwrap_or_default();
         settings.extend(self.set.iter().cloned());
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let config = json!({
             "cluster": self.cluster,
             "engine": manifest.engine,

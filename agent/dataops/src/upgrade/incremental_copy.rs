@@ -9,11 +9,12 @@
 //! the volume's clock. Otherwise the next write could leave the same timestamp.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt as _, chown};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
+
+use regent_sys::fs::{self, Metadata};
 
 /// Times of files are not exact, and clocks are set.
 const SLACK: Duration = Duration::from_secs(10);
@@ -46,7 +47,7 @@ pub(super) fn follow(from: &Path, to: &Path, began: Option<SystemTime>) -> io::R
             let written = found.modified()?;
             let is_quiet = began.is_none_or(|began| written + SLACK < began);
             // Last: a file that was copied in part has another time.
-            File::open(&copy)?.set_modified(if is_quiet { written } else { SystemTime::UNIX_EPOCH })?;
+            fs::open(&copy)?.set_modified(if is_quiet { written } else { SystemTime::UNIX_EPOCH })?;
         }
         names.insert(name);
     }
@@ -73,7 +74,7 @@ fn own(found: &Metadata, copy: &Path) -> io::Result<()> {
     if (copied.uid(), copied.gid()) == (found.uid(), found.gid()) {
         return Ok(());
     }
-    match chown(copy, Some(found.uid()), Some(found.gid())) {
+    match fs::chown(copy, Some(found.uid()), Some(found.gid())) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied && copied.uid() == found.uid() => Ok(()),
         done => done,
     }
@@ -99,7 +100,7 @@ mod tests {
         let write = |name: &str, text: &str, age: u64| {
             fs::write(from.join(name), text).unwrap();
             let time = begun - Duration::from_secs(age);
-            File::options().write(true).open(from.join(name)).unwrap().set_modified(time).unwrap();
+            fs::File::options().write(true).open(from.join(name)).unwrap().set_modified(time).unwrap();
         };
         for name in ["quiet", "base/1/written", "late", "gone"] {
             write(name, "old", 3600);

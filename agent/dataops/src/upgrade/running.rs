@@ -6,7 +6,6 @@
 //!   end        server stopped: copy the changed files ─► upgrade ─► <data>.restored, which the member swaps in
 //! ```
 
-use std::fs::File;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
@@ -17,6 +16,7 @@ use regent_node::config::Config;
 use regent_node::state::backup_status::{REHEARSAL, rehearsal};
 use regent_node::{clock, disk_reserve};
 use regent_sys::file::write_shared;
+use regent_sys::fs;
 
 use super::work::{self, Work};
 use crate::postgres_binaries::Programs;
@@ -123,11 +123,11 @@ async fn end(work: &Work<'_>) -> anyhow::Result<()> {
     let data = work.data();
     // Its agent says by an empty one that the server has ended, killed or not. That counts once: what is done again finds none.
     let lock = data.join("postmaster.pid");
-    let has_ended = std::fs::metadata(&lock).is_ok_and(|lock| lock.len() == 0);
+    let has_ended = fs::metadata(&lock).is_ok_and(|lock| lock.len() == 0);
     ensure!(has_ended, "the server is running, or an earlier upgrade was interrupted: retry");
-    std::fs::remove_file(&lock).with_context(|| format!("cannot remove {}", lock.display()))?;
+    fs::remove_file(&lock).with_context(|| format!("cannot remove {}", lock.display()))?;
     // Each start writes there first: whoever copies beside a server has half a state and half another.
-    let last_start = || std::fs::metadata(data.join("global/pg_control")).and_then(|control| control.modified());
+    let last_start = || fs::metadata(data.join("global/pg_control")).and_then(|control| control.modified());
     let stopped = last_start().context("cannot inspect the data")?;
     work.settle().await?;
     let done = async {
@@ -143,7 +143,7 @@ async fn end(work: &Work<'_>) -> anyhow::Result<()> {
         }
     };
     work.put(&restore::ready_place(data))?;
-    File::open(data.parent().unwrap_or_else(|| Path::new("/")))?.sync_all()?;
+    fs::open(data.parent().unwrap_or_else(|| Path::new("/")))?.sync_all()?;
     if let Err(error) = work.clear() {
         println!("Temporary files remain next to the data until the next upgrade: {error:#}");
     }

@@ -1,9 +1,8 @@
 //! The two working directories of a major upgrade, next to the data, and the steps that run in them.
 
 use std::ffi::OsStr;
-use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, ensure};
@@ -13,6 +12,7 @@ use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_supervisor::protocol::{Ask, Job};
 use regent_sys::file::with_suffix;
+use regent_sys::fs;
 
 use super::incremental_copy::follow;
 use crate::postgres_binaries::Programs;
@@ -112,11 +112,15 @@ impl<'a> Work<'a> {
     pub(super) fn copy_of_files(&self) -> anyhow::Result<()> {
         self.see_spaces()?;
         println!("copying the data …");
-        copy(&[&self.data.join(".")], &self.old)?;
+        // The server's user may not be able to write to the parent.
+        let owner = fs::metadata(fs::pin(&self.data)?)?;
+        fs::create_dir_with_mode(&self.old, 0o700)?;
+        fs::chown(&self.old, Some(owner.uid()), Some(owner.gid()))?;
+        copy(&self.config, &[&self.data.join(".")], &self.old)?;
         let log = self.old.join("pg_wal");
         if log.is_symlink() {
             fs::remove_file(&log)?;
-            copy(&[&self.data.join("pg_wal/.")], &log)?;
+            copy(&self.config, &[&self.data.join("pg_wal/.")], &log)?;
         }
         Ok(())
     }
@@ -256,7 +260,7 @@ impl<'a> Work<'a> {
             }
         }
         let all: Vec<&Path> = all.iter().map(PathBuf::as_path).collect();
-        copy(&all, &self.new)
+        copy(&self.config, &all, &self.new)
     }
 
     /// The upgraded data get this name.
@@ -311,11 +315,16 @@ fn successor(server: &TemporaryServer) -> anyhow::Result<&dyn MajorUpgrade> {
 }
 
 /// With owners, modes and times.
-fn copy(from: &[&Path], to: &Path) -> anyhow::Result<()> {
+fn copy(config: &Config, from: &[&Path], to: &Path) -> anyhow::Result<()> {
     if from.is_empty() {
         return Ok(());
     }
-    let done = Command::new("cp").args(["-a", "--reflink=auto", "--"]).args(from).arg(to).output().context("run cp")?;
+    let done = crate::server_user::host_tool(config, "cp")?
+        .args(["-a", "--reflink=auto", "--"])
+        .args(from)
+        .arg(to)
+        .output()
+        .context("run cp")?;
     ensure!(done.status.success(), "cannot copy to {}: {}", to.display(), String::from_utf8_lossy(&done.stderr).trim());
     Ok(())
 }

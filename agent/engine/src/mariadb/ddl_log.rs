@@ -19,7 +19,7 @@ impl DdlLog {
     /// Reads it from the data directory.
     pub fn read(data: &Path) -> Result<Self, EngineError> {
         let path = data.join(FILE);
-        let bytes = std::fs::read(&path).map_err(|error| failure(format!("cannot read {}: {error}", path.display())))?;
+        let bytes = regent_sys::fs::read(&path).map_err(|error| failure(format!("cannot read {}: {error}", path.display())))?;
         Ok(Self(String::from_utf8_lossy(&bytes).into_owned()))
     }
 

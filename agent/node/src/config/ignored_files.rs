@@ -1,11 +1,11 @@
 //! Warns about the host's database configuration files, which Regent's server ignores but operators may still edit.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use regent_core::EngineKind;
 use regent_core::server_settings::{check, plain_name};
+use regent_sys::fs;
 
 use super::Config;
 

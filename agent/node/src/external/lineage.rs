@@ -6,6 +6,7 @@ use std::sync::{PoisonError, RwLock};
 
 use regent_core::line::Line;
 use regent_sys::file::write_private;
+use regent_sys::fs;
 
 /// The file, and what stands in it.
 pub struct LineFile {
@@ -18,7 +19,7 @@ pub struct LineFile {
 impl LineFile {
     pub fn open(directory: &Path) -> Self {
         let path = directory.join("site.json");
-        let held = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        let held = fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
         Self { path, held: RwLock::new(held) }
     }
 

@@ -342,6 +342,7 @@ impl Site {
     }
 
     async fn token(&self) -> anyhow::Result<String> {
+        #[allow(clippy::disallowed_methods, reason = "the administrator controls the token file")]
         let tokens = tokio::fs::read_to_string(&self.token_file).await;
         let tokens = tokens.with_context(|| format!("read {}", self.token_file.display()))?;
         Ok(tokens.lines().next().unwrap_or_default().trim().to_owned())

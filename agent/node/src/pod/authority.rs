@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use regent_kube::{Access, publish_authority};
+use regent_sys::fs;
 use tokio::time::sleep;
 
 use crate::config::TlsFiles;
@@ -24,7 +25,7 @@ async fn publish(ca: PathBuf, namespace: String, cluster: String, access: Arc<Ac
     let (mut told, mut looks) = (None, 0);
     loop {
         // A Secret in memory: it does not block. One that cannot be read now is there at the next look.
-        let certificates = std::fs::read_to_string(&ca).ok().filter(|text| !text.trim().is_empty());
+        let certificates = fs::read_to_string(&ca).ok().filter(|text| !text.trim().is_empty());
         looks += 1;
         if let Some(certificates) = certificates.filter(|now| told.as_ref() != Some(now) || looks % AGAIN == 0) {
             match publish_authority(&access, (&namespace, &cluster), &certificates, super::OTHER_TIME).await {

@@ -8,6 +8,7 @@ use anyhow::Context;
 use regent_consensus::identity::NEWCOMER_FILE;
 use regent_kube::{Access, ApiError, Founding, claim};
 use regent_sys::file::write_private;
+use regent_sys::fs;
 use tokio::time::sleep;
 
 use super::environment::Environment;
@@ -91,7 +92,7 @@ pub(super) fn keep_claimed(environment: &Environment, access: &Arc<Access>) -> a
 /// The cluster is there: with an empty directory this member is never its founder again.
 pub fn forget(state_dir: &Path) -> anyhow::Result<()> {
     let path = state_dir.join(NONCE_FILE);
-    match std::fs::remove_file(&path) {
+    match fs::remove_file(&path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(error).with_context(|| format!("cannot remove {}", path.display()))
         }
@@ -102,7 +103,7 @@ pub fn forget(state_dir: &Path) -> anyhow::Result<()> {
 /// A Raft directory with more in it than a newcomer's number: this member belongs to a cluster, whatever the record says.
 pub(super) fn is_member(state_dir: &Path) -> anyhow::Result<bool> {
     let raft = state_dir.join(RAFT);
-    match std::fs::read_dir(&raft) {
+    match fs::read_dir(&raft) {
         Ok(mut entries) => Ok(entries.any(|entry| entry.is_ok_and(|entry| entry.file_name() != NEWCOMER_FILE))),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
         // An agent of another user took it, which comes after everything that founds.
@@ -113,7 +114,7 @@ pub(super) fn is_member(state_dir: &Path) -> anyhow::Result<bool> {
 
 fn nonce(state_dir: &Path) -> anyhow::Result<String> {
     let path = state_dir.join(NONCE_FILE);
-    match std::fs::read_to_string(&path) {
+    match fs::read_to_string(&path) {
         Ok(nonce) if !nonce.trim().is_empty() => return Ok(nonce.trim().to_owned()),
         Ok(_) => {}
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}

@@ -14,6 +14,7 @@ use regent_core::settings::FirstSettings;
 use regent_core::{EngineKind, pod_env};
 use regent_journal::watch::BackupPlan;
 use regent_kube::{Pod, Repoint};
+use regent_sys::fs;
 
 use crate::config::{Backup, MoveIn, NotificationTarget, default_verify_percent};
 
@@ -152,7 +153,7 @@ impl Environment {
     pub(super) fn move_in(&self, founds: bool) -> anyhow::Result<Option<MoveIn>> {
         let Some(folder) = &self.move_in else { return Ok(None) };
         let read = |name: &str| {
-            let text = std::fs::read_to_string(folder.join(name)).map(|text| text.trim().to_owned());
+            let text = fs::read_to_string(folder.join(name)).map(|text| text.trim().to_owned());
             text.with_context(|| format!("the Secret named in regent.dev/move-in-secret is missing, or lacks the key `{name}`"))
         };
         let known = || {
@@ -188,7 +189,7 @@ impl Environment {
     pub(super) fn beside(mut self) -> std::io::Result<Self> {
         self.exchange = self.exchange.take().filter(|folder| !folder.starts_with(&self.state_dir));
         let folder = self.socket.with_file_name("beside");
-        std::fs::create_dir_all(&folder)?;
+        fs::create_dir_all(&folder)?;
         self.socket = folder.join("supervisor.sock");
         Ok(self)
     }

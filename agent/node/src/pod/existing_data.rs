@@ -1,10 +1,10 @@
 //! Detects an existing user database on the volume, so that Regent does not silently create an empty one next to it.
 
 use std::ffi::OsStr;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use regent_core::Reason;
+use regent_sys::fs;
 
 /// What lies at the top of the data directory of PostgreSQL, and of MySQL and MariaDB.
 const MARKS: [&str; 2] = ["PG_VERSION", "ibdata1"];

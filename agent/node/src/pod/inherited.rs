@@ -10,6 +10,7 @@ use regent_engine::Holdings;
 use regent_kube::Access;
 use regent_kube::founding::{self, Legacy};
 use regent_sys::file::{write_private, write_shared};
+use regent_sys::fs;
 use tokio::time::sleep;
 
 use super::environment::Environment;
@@ -55,7 +56,7 @@ fn write(directory: &Path, legacy: &Legacy) -> anyhow::Result<()> {
 
 /// Puts it into the founding record, with how much the adopted server held.
 pub(super) async fn share(environment: &Environment, access: &Access, held: &Holdings, time: Duration) -> anyhow::Result<()> {
-    let read = |name: &str| std::fs::read_to_string(environment.state_dir.join(name));
+    let read = |name: &str| fs::read_to_string(environment.state_dir.join(name));
     let legacy = Legacy {
         settings: read(FILE).context("cannot read the adopted server's settings")?,
         held: serde_json::to_string(held)?,
@@ -72,9 +73,9 @@ pub(super) async fn share(environment: &Environment, access: &Access, held: &Hol
 /// Lets the archive's container have them: it starts servers on copies. Rules for clients are nothing to these.
 pub(super) fn show(config: &Config) {
     let shown = config.exchange().join(FILE);
-    let done = match std::fs::read(config.directory.join(FILE)) {
+    let done = match fs::read(config.directory.join(FILE)) {
         Ok(text) => write_shared(&shown, &text),
-        Err(_) if shown.exists() => std::fs::remove_file(&shown),
+        Err(_) if shown.exists() => fs::remove_file(&shown),
         Err(_) => Ok(()),
     };
     if let Err(error) = done {

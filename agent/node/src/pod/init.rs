@@ -8,6 +8,7 @@ use std::process::{Child, Command, ExitCode, ExitStatus};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use regent_sys::fs;
 use rustix::process::{DumpableBehavior, Pid, Signal, kill_process, set_dumpable_behavior};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -42,10 +43,10 @@ pub fn keep(kept: &str) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// If none runs here, or another user's.
 pub fn restart() -> anyhow::Result<()> {
-    let processes = std::fs::read_dir("/proc").context("look for the agent")?.flatten();
+    let processes = fs::read_dir("/proc").context("look for the agent")?.flatten();
     let mut numbers = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     // With a process namespace of the whole pod it is not number 1.
-    let first = numbers.find(|number| std::fs::read(format!("/proc/{number}/cmdline")).is_ok_and(|line| is_keeper(&line)));
+    let first = numbers.find(|number| fs::read(format!("/proc/{number}/cmdline")).is_ok_and(|line| is_keeper(&line)));
     let first = first.and_then(Pid::from_raw).context("no agent runs here: run this in the regent-agent container of a pod")?;
     kill_process(first, Signal::TERM).context("stop the agent")
 }

@@ -1,11 +1,11 @@
 //! `regent install`: copies this binary to a volume in an init container. It runs as any user and writes only to that volume.
 
-use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use regent_sys::fs::{self, Permissions};
 
 use super::ownership;
 use crate::state::exchange;
@@ -70,7 +70,7 @@ pub fn make_folder(path: &Path, handover: Handover) -> anyhow::Result<()> {
 
 fn copy(source: &Path, target: &Path) -> io::Result<()> {
     regent_sys::file::replace(target, 0o755, |file| {
-        io::copy(&mut File::open(source)?, file)?;
+        io::copy(&mut fs::open(source)?, file)?;
         // The database's container may run as another user than this one.
         file.set_permissions(Permissions::from_mode(0o755))
     })

@@ -10,7 +10,6 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -18,6 +17,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, bail, ensure};
 use regent_core::versions::Version;
+use regent_sys::fs::{self, Permissions};
 
 /// How the names of the C library's parts begin: they fit one another alone.
 const C_LIBRARY: [&str; 12] = [

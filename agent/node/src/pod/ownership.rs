@@ -14,16 +14,16 @@
 //! The consensus state never exists twice, and each step resumes after an interruption. Anything else next to the directory is
 //! ignored, because the database container can write there.
 
-use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::sync::OnceLock;
 
 use anyhow::Context as _;
 use regent_core::pod_env;
 use regent_sys::file::with_suffix;
-use rustix::fs::{Access, CWD, RenameFlags, access, renameat_with};
+use regent_sys::fs::{self, OpenOptions, Permissions};
+use rustix::fs::{Access, RenameFlags, access};
 use rustix::io::Errno;
 
 use crate::state::exchange;
@@ -118,7 +118,7 @@ pub fn warning(home: &Path) -> Option<String> {
 fn replace(folder: &Path) -> io::Result<()> {
     let name = format!("regent-agent.{:016x}", crate::random::number());
     let new = folder.with_file_name(&name);
-    let swap = || renameat_with(CWD, &new, CWD, folder, RenameFlags::EXCHANGE).map_err(io::Error::from);
+    let swap = || fs::rename_with(&new, folder, RenameFlags::EXCHANGE);
     let replaced = make(&new, &name).and_then(|()| swap());
     if replaced.is_err() {
         // Nothing but what was made here: a server far away may have exchanged them all the same.
@@ -130,12 +130,12 @@ fn replace(folder: &Path) -> io::Result<()> {
 
 /// A folder that names, as durably as the volume can, where all that is to be in it will lie.
 fn make(new: &Path, name: &str) -> io::Result<()> {
-    DirBuilder::new().mode(0o700).create(new)?;
+    fs::create_dir_with_mode(new, 0o700)?;
     fs::set_permissions(new, Permissions::from_mode(0o2770))?;
-    let mut rest = File::create_new(new.join(REST))?;
+    let mut rest = OpenOptions::new().write(true).create_new(true).open(new.join(REST))?;
     rest.write_all(name.as_bytes())?;
     rest.sync_all()?;
-    File::open(new)?.sync_all()
+    fs::open(new)?.sync_all()
 }
 
 /// Whether the change of owner was interrupted: whatever is made in it now would be in the way of the rest.
@@ -160,7 +160,7 @@ fn complete(folder: &Path) -> io::Result<()> {
             fs::remove_dir(&rest)?;
         }
     }
-    File::open(folder)?.sync_all()?;
+    fs::open(folder)?.sync_all()?;
     fs::remove_file(mark)
 }
 
@@ -262,7 +262,7 @@ mod tests {
     fn the_group_may_change_what_was_shared_until_it_is_closed() {
         let volume = tempfile::tempdir().unwrap();
         let folder = volume.path().join("regent-agent");
-        DirBuilder::new().mode(0o700).create(&folder).unwrap();
+        fs::create_dir_with_mode(&folder, 0o700).unwrap();
         fs::write(folder.join("record.json"), "").unwrap();
         fs::set_permissions(folder.join("record.json"), Permissions::from_mode(0o600)).unwrap();
         std::os::unix::fs::symlink("/etc/hostname", folder.join("link")).unwrap();

@@ -10,6 +10,7 @@ use regent_engine::Holdings;
 use regent_kube::access::Source;
 use regent_kube::events::{Happening, tell};
 use regent_kube::{Access, ApiError, Pod};
+use regent_sys::fs;
 use tokio::time::sleep;
 
 use super::environment::{Environment, STATE_DIR};
@@ -55,7 +56,7 @@ fn made() -> anyhow::Result<Config> {
         // Clusters of one name in two namespaces are two.
         backup.store = format!("{}/{namespace}", backup.store.trim_end_matches('/'));
         if let Some(directory) = backup.store.strip_prefix("file://") {
-            std::fs::create_dir_all(directory).with_context(|| format!("backup.store: cannot create {directory}"))?;
+            fs::create_dir_all(directory).with_context(|| format!("backup.store: cannot create {directory}"))?;
         }
     }
     config
@@ -76,7 +77,7 @@ pub fn state_dir() -> PathBuf {
 pub async fn founds_anew() -> anyhow::Result<bool> {
     let environment = read()?;
     let directory = &environment.state_dir;
-    std::fs::create_dir_all(directory)?;
+    fs::create_dir_all(directory)?;
     if environment.ordinal != 0 || bootstrap::is_member(directory)? {
         return Ok(false);
     }
@@ -211,7 +212,7 @@ fn read() -> anyhow::Result<Environment> {
 fn has_data(data: &Path) -> std::io::Result<bool> {
     let mut unfinished = data.as_os_str().to_owned();
     unfinished.push(UNFINISHED);
-    match std::fs::read_dir(data) {
+    match fs::read_dir(data) {
         Ok(mut entries) => Ok(entries.next().is_some() && !PathBuf::from(unfinished).exists()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),

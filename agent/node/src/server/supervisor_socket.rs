@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use regent_supervisor::{pass_file, sealed_name};
+use regent_sys::fs;
 use tokio::net::UnixStream;
 
 use crate::pod::ownership;
@@ -35,7 +36,7 @@ pub(crate) async fn connect(path: &Path) -> Result<UnixStream, String> {
 
 /// What shows the supervisor in a pod that this is the agent's container: others of the pod do not have the file. Empty where there is none.
 pub(crate) fn pass(path: &Path) -> String {
-    std::fs::read_to_string(pass_file(path)).unwrap_or_default()
+    fs::read_to_string(pass_file(path)).unwrap_or_default()
 }
 
 /// In a container the file may have been replaced: the name that cannot be counts, where somebody is behind it.
@@ -47,7 +48,7 @@ async fn open(path: &Path) -> std::io::Result<UnixStream> {
             connected => return connected,
         }
     }
-    UnixStream::connect(path).await
+    UnixStream::connect(&fs::pin(path)?).await
 }
 
 #[cfg(test)]

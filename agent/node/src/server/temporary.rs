@@ -28,6 +28,7 @@ use regent_core::{MemberId, Reason};
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{EngineError, Fault, Host, Renewal, Status};
 use regent_supervisor::protocol::{Ask, Done, Exited, Start};
+use regent_sys::fs;
 pub use tablespaces::{record as record_tablespaces, redirect_wal};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -334,7 +335,7 @@ impl Drop for Supervisor {
         // The server is bound to it, and ends with it.
         let _ended = self.child.kill();
         let _reaped = self.child.wait();
-        let _removed = std::fs::remove_dir_all(&self.run_dir);
+        let _removed = fs::remove_dir_all(&self.run_dir);
     }
 }
 

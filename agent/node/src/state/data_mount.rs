@@ -1,10 +1,11 @@
 //! Remembers the mount point of the data volume. Without its volume a member looks empty, and would clone onto the root disk.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use regent_core::{Reason, mounts};
 use regent_sys::file::write_private;
+use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "data-mount.json";
@@ -69,7 +70,7 @@ impl DataMount {
 
     fn current(&self) -> io::Result<PathBuf> {
         // The directory may be missing, or closed to the agent's user. Symbolic links are resolved as far as possible.
-        let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(self.data_dir.strip_prefix(above).ok()?));
+        let resolve = |above: &Path| Some(fs::canonicalize(above).ok()?.join(self.data_dir.strip_prefix(above).ok()?));
         let path = self.data_dir.ancestors().find_map(resolve).unwrap_or_else(|| self.data_dir.clone());
         Ok(mounts::mount_point(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?), &path))
     }

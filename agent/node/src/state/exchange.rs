@@ -1,12 +1,12 @@
 //! The directory for files exchanged between the agent and the archiver. In a pod, it is the only part of the agent's directory
 //! that the archiver's container sees. That container runs as the database user and may execute code stored in the data.
 
-use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use regent_sys::file::write_shared;
+use regent_sys::fs::{self, OpenOptions, Permissions};
 use rustix::fs::OFlags;
 use serde_json::Value;
 
@@ -78,7 +78,7 @@ pub fn bring(home: &Path, folder: &Path) {
 pub(crate) fn lead_older(home: &Path) {
     let part = home.join("backup.link");
     let _left = fs::remove_file(&part);
-    let made = symlink(Path::new(FOLDER).join(SAID[0]), &part).and_then(|()| fs::rename(&part, home.join(SAID[0])));
+    let made = fs::symlink(Path::new(FOLDER).join(SAID[0]), &part).and_then(|()| fs::rename(&part, home.join(SAID[0])));
     if let Err(error) = made {
         tracing::debug!(%error, "Cannot publish the backup status for older agents");
     }
@@ -98,7 +98,7 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
 /// It is no file, or cannot be read.
 pub(crate) fn read_end(path: &Path, most: u64) -> io::Result<Vec<u8>> {
     let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).map_err(io::Error::other)?;
-    let mut file = File::options().read(true).custom_flags(flags).open(path)?;
+    let mut file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
     let about = file.metadata()?;
     if !about.is_file() {
         return Err(io::Error::other("it is not a regular file"));
@@ -152,7 +152,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (token, word) = (folder.path().join("token"), folder.path().join("restore.log"));
         fs::write(&token, "0123456789").unwrap();
-        symlink(&token, &word).unwrap();
+        fs::symlink(&token, &word).unwrap();
         assert!(read(&word).is_err());
         assert_eq!(read_end(&token, 3).unwrap(), b"789");
         assert!(read(folder.path()).is_err(), "it is a folder");

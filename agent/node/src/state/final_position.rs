@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use regent_core::{Epoch, Position};
+use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
 use super::exchange;
@@ -34,5 +35,5 @@ pub fn read(directory: &Path) -> Option<FinalPosition> {
 
 /// Blocks.
 pub fn remove(directory: &Path) -> io::Result<()> {
-    std::fs::remove_file(directory.join(FILE))
+    fs::remove_file(directory.join(FILE))
 }

@@ -1,12 +1,12 @@
 //! The files by which the agent passes journal entries to the archiver, which may not read the agent's directory.
 
-use std::fs::Permissions;
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use regent_journal::Entry;
 use regent_sys::file::{PRIVATE, replace, write_shared};
+use regent_sys::fs::Permissions;
 
 use super::exchange;
 

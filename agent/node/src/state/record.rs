@@ -1,12 +1,12 @@
 //! The member's durable record, `record.json` in the agent's directory. It is replaced by rename, and synced before use.
 
-use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use regent_core::Reason;
 use regent_core::member::Record;
 use regent_sys::file::write_private;
+use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
 /// Version of the envelope.
@@ -85,7 +85,7 @@ impl RecordFile {
     fn set_mark(&self) {
         let mark = self.mark();
         if !mark.exists() && mark.with_file_name("identity.json").exists() {
-            let _next_time = File::create(mark);
+            let _next_time = fs::create(mark);
         }
     }
 

@@ -1,10 +1,10 @@
 //! The files by which the agent asks the archiver for a restore, and learns the result.
 
-use std::fs;
 use std::path::Path;
 
 use regent_core::backup::RestoreWish;
 use regent_sys::file::write_shared;
+use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
 use super::exchange;
@@ -65,7 +65,7 @@ impl RestoreRequest {
     }
 
     pub fn read(home: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(home.join(WANTED)).ok()?).ok()
+        serde_json::from_slice(&exchange::read(&home.join(WANTED)).ok()?).ok()
     }
 }
 

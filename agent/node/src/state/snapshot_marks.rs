@@ -8,13 +8,13 @@
 //! A file-by-file copy reaches the second marker long after the first, because the server's files lie between them. Otherwise the
 //! server's files are newer than both markers.
 
-use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, ensure};
 use regent_core::Position;
+use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
 /// In the data directory, in the order in which they are written. Empty while no snapshot is taken.

@@ -6,7 +6,6 @@
 //! ```
 
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,6 +16,7 @@ use regent_core::MemberId;
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{EngineError, Fault};
 use regent_supervisor::protocol::{Ask, Done};
+use regent_sys::fs::{self, OpenOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
 use tokio::sync::mpsc;
@@ -54,7 +54,7 @@ impl Drop for Pump {
     fn drop(&mut self) {
         self.task.abort();
         // A FIFO that stays behind is harmless; the next one has another name.
-        let _gone = std::fs::remove_file(&self.fifo);
+        let _gone = fs::remove_file(&self.fifo);
     }
 }
 
@@ -69,7 +69,7 @@ pub(crate) async fn fetch(
         return Ok(None);
     }
     let error = |detail: String| EngineError::new("fetch a clone", Fault::Unreachable, detail);
-    make_fifo(&fifo).map_err(|failure| error(format!("cannot create {}: {failure}", fifo.display())))?;
+    fs::create_fifo(&fifo).map_err(|failure| error(format!("cannot create {}: {failure}", fifo.display())))?;
     let mut donation =
         shared.consensus().fetch_donation(donor, Duration::from_secs(10)).await.map_err(|failure| error(failure.to_string()))?;
     let path = fifo.clone();
@@ -110,7 +110,7 @@ pub(crate) async fn donate(
     if let Err(error) = engine.status(ANSWERS).await {
         return Err(format!("the server does not answer, try again later: {error}"));
     }
-    if let Err(error) = make_fifo(&fifo) {
+    if let Err(error) = fs::create_fifo(&fifo) {
         return Err(format!("cannot create {}: {error}", fifo.display()));
     }
     // Pipe and socket even the flow out; what stood in line here would stay with the agent for good.
@@ -160,12 +160,12 @@ impl DonorGuard {
 impl Drop for DonorGuard {
     fn drop(&mut self) {
         self.shared.donating.store(false, Ordering::Relaxed);
-        let _gone = std::fs::remove_file(&self.fifo);
+        let _gone = fs::remove_file(&self.fifo);
     }
 }
 
 async fn read_fifo(fifo: &Path, sender: mpsc::Sender<io::Result<Bytes>>) -> io::Result<()> {
-    let mut reader = pipe::OpenOptions::new().open_receiver(fifo)?;
+    let mut reader = pipe::Receiver::from_file(fs::open_fifo(fifo, OpenOptions::new().read(true))?)?;
     let begun = Instant::now();
     let mut buffer = vec![0; CHUNK];
     let mut any = false;
@@ -189,7 +189,7 @@ async fn read_fifo(fifo: &Path, sender: mpsc::Sender<io::Result<Bytes>>) -> io::
 async fn open_sender(path: &Path) -> io::Result<pipe::Sender> {
     let until = Instant::now() + OPENS;
     loop {
-        match pipe::OpenOptions::new().open_sender(path) {
+        match fs::open_fifo(path, OpenOptions::new().write(true)).and_then(pipe::Sender::from_file) {
             Ok(sender) => return Ok(sender),
             // ENXIO: nobody reads yet.
             Err(error) if error.raw_os_error() == Some(6) && Instant::now() < until => sleep(Duration::from_millis(10)).await,
@@ -200,10 +200,4 @@ async fn open_sender(path: &Path) -> io::Result<pipe::Sender> {
 
 fn fifo_path(run_dir: &Path, what: &str) -> PathBuf {
     run_dir.join(format!("{what}-{}-{}.fifo", std::process::id(), NUMBER.fetch_add(1, Ordering::Relaxed)))
-}
-
-fn make_fifo(path: &Path) -> io::Result<()> {
-    rustix::fs::mknodat(rustix::fs::CWD, path, rustix::fs::FileType::Fifo, rustix::fs::Mode::from_raw_mode(0o666), 0)?;
-    // The tool runs as the server's user; the directory is private to the member.
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))
 }

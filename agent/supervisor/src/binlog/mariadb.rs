@@ -2,8 +2,9 @@
 //! session or a forced failover) would remain undetected. Therefore only InnoDB transactions are removed, and only if InnoDB
 //! reports an earlier last commit.
 
-use std::fs;
 use std::path::Path;
+
+use regent_sys::fs;
 
 use super::{Event, Meaning, Surplus, newest, number, read};
 use crate::account::Account;

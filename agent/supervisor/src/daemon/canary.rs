@@ -6,9 +6,9 @@
 //!
 //! This is only a hint that lets agents start early. It is never taken as proof that the server has exited.
 
-use std::fs;
 use std::os::fd::OwnedFd;
 
+use regent_sys::fs;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags};
 

@@ -155,7 +155,7 @@ impl Daemon {
         for name in CLIENTS {
             command.env_remove(name);
         }
-        command.envs(env.iter().map(|(name, value)| (name, value)));
+        command.envs(env.iter().map(|(name, value)| (launch::variable(name), value)));
         command.stdin(Stdio::null()).stdout(copy).stderr(writer);
         let child = command.spawn().map_err(Error::system("start a process"))?;
         Ok(Started { pid: Pid::from_child(&child), output })

@@ -1,7 +1,6 @@
 //! Verifies that a suspended server has really stopped. The switch kills it otherwise.
 
-use std::fs;
-
+use regent_sys::fs;
 use rustix::process::{Pid, getpid};
 
 use super::Daemon;

@@ -1,7 +1,8 @@
 //! Which groups may use the directories.
 
-use std::fs::{self, Permissions};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+
+use regent_sys::fs::{self, OpenOptions, Permissions};
 
 use super::exists;
 use crate::account::Account;
@@ -28,7 +29,7 @@ pub(crate) fn shut_out_group(options: &Options) -> Result<(), Error> {
 /// Lets the agent's user put its FIFOs beside the server's sockets. The directory is the server's user's: it is held while it is changed.
 pub(crate) fn share_run_dir(options: &Options, agent: &Account) -> Result<(), Error> {
     let path = &options.run_dir;
-    let mut how = fs::File::options();
+    let mut how = OpenOptions::new();
     let dir = how.read(true).custom_flags(crate::files::no_follow()).open(path).map_err(Error::path("open", path))?;
     let is_root = rustix::process::geteuid().is_root();
     if is_root {

@@ -1,8 +1,10 @@
 //! Data directory inspection, disk usage and the location of the disk probe.
 
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
+
+use regent_sys::fs;
 
 use super::{NEW, OLD, SWAP, UNFINISHED, exists, is_empty};
 use crate::error::Error;

@@ -11,9 +11,9 @@
 //! Each step is durable before the next, and the whole may be repeated after a crash between any two: `data.new` absent and
 //! `data` present means done.
 
-use std::fs;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
+
+use regent_sys::fs;
 
 use super::owner::disown;
 use super::{NEW, OLD, SWAP, UNFINISHED, exists, give, is_empty, remove_tree, rename};
@@ -28,7 +28,7 @@ use crate::protocol::{Done, Home};
 pub(crate) fn prepare_new(options: &Options, account: Option<&Account>) -> Result<Done, Error> {
     remove_new(options)?;
     let new = options.beside(NEW);
-    fs::DirBuilder::new().mode(0o700).create(&new).map_err(Error::path("make", &new))?;
+    fs::create_dir_with_mode(&new, 0o700).map_err(Error::path("make", &new))?;
     give(&new, account)?;
     sync_dir(options.parent())?;
     Ok(Done::Ok)

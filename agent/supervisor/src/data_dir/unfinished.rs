@@ -1,7 +1,6 @@
 //! Marks a data directory as unusable while it is initialized or a tool changes it in place.
 
-use std::fs;
-use std::os::unix::fs::DirBuilderExt;
+use regent_sys::fs;
 
 use super::owner::disown;
 use super::{UNFINISHED, exists, give, is_empty, remove_tree};
@@ -29,7 +28,7 @@ pub(crate) fn begin_data(options: &Options, account: Option<&Account>) -> Result
             }
         }
     } else {
-        fs::DirBuilder::new().mode(0o700).create(data).map_err(Error::path("make", data))?;
+        fs::create_dir_with_mode(data, 0o700).map_err(Error::path("make", data))?;
         give(data, account)?;
     }
     sync_dir(data)?;

@@ -9,10 +9,10 @@
 //! copied, the caller checks whether the donor sees the new directory.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+
+use regent_sys::fs;
 
 use super::{GO, NEW, OLD, Server, account, check, elsewhere, make_dir, remove_any, write_list};
 use crate::account::Account;
@@ -80,7 +80,7 @@ pub fn relink(new: &Path) -> Result<(), Error> {
         // The server knows its links by their numbers, and leaves this one alone.
         let part = folder.join(NEW);
         remove_any(&part)?;
-        symlink(dir, &part).map_err(Error::path("link", &part))?;
+        fs::symlink(dir, &part).map_err(Error::path("link", &part))?;
         fs::rename(&part, &link).map_err(Error::path("replace", &link))?;
         changed = true;
     }
@@ -148,14 +148,14 @@ mod tests {
     #[test]
     fn a_copys_tablespace_takes_the_place_of_the_old_one_with_the_swap_and_not_before() {
         let (dir, data, space) = world();
-        symlink(&space, data.join(LINKS).join("16400")).unwrap();
+        fs::symlink(&space, data.join(LINKS).join("16400")).unwrap();
         expect_in(&data, &space).unwrap();
         // What the tool makes.
         let new = dir.path().join("data.new");
         fs::create_dir_all(new.join(LINKS)).unwrap();
         fs::create_dir_all(space.join(NEW).join("PG_17_1")).unwrap();
         fs::write(space.join(NEW).join("PG_17_1/rows"), "new").unwrap();
-        symlink(space.join(NEW), new.join(LINKS).join("16400")).unwrap();
+        fs::symlink(space.join(NEW), new.join(LINKS).join("16400")).unwrap();
         assert_eq!(fs::read_to_string(space.join("PG_17_1/rows")).unwrap(), "old");
         for _again in 0..2 {
             relink(&new).unwrap();

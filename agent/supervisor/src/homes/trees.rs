@@ -1,9 +1,10 @@
 //! Files and directories of a server, copied and removed as a whole.
 
-use std::fs::{self, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
+
+use regent_sys::fs::{self, OpenOptions, Permissions};
 
 use crate::account::Account;
 use crate::error::Error;
@@ -29,14 +30,15 @@ pub(super) fn copy(from: &Path, to: &Path, owner: &Account) -> Result<(), Error>
     let mut source = OpenOptions::new().read(true).custom_flags(no_follow()).open(from).map_err(Error::path("read", from))?;
     let target = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to);
     let mut target = target.map_err(Error::path("create", to))?;
-    let copied = io::copy(&mut source, &mut target).and_then(|_| target.set_permissions(Permissions::from_mode(meta.mode())));
+    let copied =
+        io::copy(&mut source, &mut target).and_then(|_| target.set_permissions(Permissions::from_mode(meta.mode() & 0o777)));
     copied.and_then(|()| target.sync_all()).map_err(Error::path("write", to))?;
-    lchown(to, Some(owner.uid), Some(owner.gid)).map_err(Error::path("change the owner of", to))
+    fs::lchown(to, Some(owner.uid), Some(owner.gid)).map_err(Error::path("change the owner of", to))
 }
 
 pub(super) fn make_dir(path: &Path, owner: &Account) -> Result<(), Error> {
-    fs::DirBuilder::new().mode(0o750).recursive(true).create(path).map_err(Error::path("make", path))?;
-    lchown(path, Some(owner.uid), Some(owner.gid)).map_err(Error::path("change the owner of", path))
+    fs::create_dir_all_with_mode(path, 0o750).map_err(Error::path("make", path))?;
+    fs::lchown(path, Some(owner.uid), Some(owner.gid)).map_err(Error::path("change the owner of", path))
 }
 
 /// Never follows a symbolic link.

@@ -11,12 +11,12 @@
 //!
 //! The header is the one that the primary would have sent: a receiver that writes at the same time writes the same.
 
-use std::fs::{self, OpenOptions};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::Path;
 
-use rustix::fs::{CWD, RenameFlags};
+use regent_sys::fs::{self, OpenOptions};
+use rustix::fs::RenameFlags;
 
 use super::{LONG_HEADER, Layout, Name, Segment};
 use crate::error::Error;
@@ -123,7 +123,7 @@ fn make(path: &Path, like: &Segment<'_>) -> io::Result<()> {
 
 /// A receiver may have been faster. Some volumes know no links, others no such renaming.
 fn name_unless_taken(from: &Path, to: &Path) -> io::Result<()> {
-    let renamed = || rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE).map_err(io::Error::from);
+    let renamed = || fs::rename_with(from, to, RenameFlags::NOREPLACE);
     match fs::hard_link(from, to).or_else(|_| renamed()) {
         Err(_) if to.exists() => Ok(()),
         named => named,

@@ -1,13 +1,13 @@
 //! Changes that a restore makes to the files of a streamed backup, because an upload can only append. Blocks.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::io::{self, Seek as _, SeekFrom};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use regent_archive::paged::Sink;
 use regent_node::server::temporary::record_tablespaces;
+use regent_sys::fs::{self, OpenOptions};
 use serde::{Deserialize, Serialize};
 
 use crate::scratch::remove_all;
@@ -52,9 +52,9 @@ impl Fixup {
         let inside = |path: &Path| relative(path).map(|path| data.join(path));
         match self {
             Self::Overwrite { path, offset, from } => {
-                let mut file = File::options().write(true).open(inside(path)?)?;
+                let mut file = OpenOptions::new().write(true).open(inside(path)?)?;
                 file.seek(SeekFrom::Start(*offset))?;
-                io::copy(&mut File::open(inside(from)?)?, &mut file)?;
+                io::copy(&mut fs::open(inside(from)?)?, &mut file)?;
                 file.sync_all()?;
             }
             Self::Tablespaces { original_locations } => record_tablespaces(data, original_locations.clone())?,

@@ -1,6 +1,5 @@
 //! Streams a running MariaDB server with `mariadb-backup`.
 
-use std::fs::File;
 use std::io::BufReader;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,6 +10,7 @@ use regent_core::Position;
 use regent_engine::Mariadb;
 use regent_engine::traits::Health as _;
 use regent_node::config::Config;
+use regent_sys::fs::OpenOptions;
 use tokio::time::{Instant, sleep};
 
 use super::{SHORT, Streamed, with_sink, xbstream};
@@ -38,8 +38,8 @@ pub(super) async fn read(config: &Config, settings: regent_engine::Config, sink:
 
 async fn unpack(config: &Config, tool: &CopyDonor, sink: Sink) -> anyhow::Result<((PathBuf, String), Sink)> {
     // With a second writer, the pipe opens at once, and ends only after the tool's own error is known.
-    let writer = File::options().read(true).write(true).open(&tool.pipe).context("cannot open a pipe")?;
-    let reader = File::open(&tool.pipe).context("cannot open a pipe")?;
+    let writer = OpenOptions::new().allow_fifo().read(true).write(true).open(&tool.pipe).context("cannot open a pipe")?;
+    let reader = OpenOptions::new().allow_fifo().read(true).open(&tool.pipe).context("cannot open a pipe")?;
     let run = async { Ok(tool.give(config).await.map(|()| drop(writer))?) };
     Ok(tokio::try_join!(run, with_sink(sink, |sink| xbstream::unpack(BufReader::new(reader), sink)))?.1)
 }

@@ -1,12 +1,12 @@
 //! Adds the WAL to a streamed backup while it is written, so that it does not pile up on the member. Blocks.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use regent_archive::hot_standby::HotStandby;
 use regent_archive::paged::Sink;
 use regent_core::position::{Lsn, WalPosition};
+use regent_sys::fs;
 
 /// Where a page header has the LSN of its page.
 const PAGE_ADDRESS: std::ops::Range<usize> = 8..16;

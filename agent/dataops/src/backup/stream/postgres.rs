@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -21,6 +20,7 @@ use regent_engine::traits::Health as _;
 use regent_engine::{Postgres, TemporaryOps as _};
 use regent_node::config::{Config, Supervisor};
 use regent_node::server::temporary::holds_data;
+use regent_sys::fs::{self, File, OpenOptions};
 use rustix::fs::OFlags;
 use tokio::runtime::Runtime;
 
@@ -122,6 +122,8 @@ impl Reader<'_> {
         let visible = if location.is_absolute() { outside(self.supervisor, &location) } else { link.to_owned() };
         let (source, inner) = (visible.join(&self.backup.version_dir), path.join(&self.backup.version_dir));
         ensure!(source.is_dir(), "cannot read the tablespace in {}: mount it for the archiver too", location.display());
+        let source =
+            fs::named_in(&link.with_file_name(""), source).with_context(|| format!("cannot follow {}", link.display()))?;
         self.tablespaces.insert(oid, location);
         self.sink.folder(path, 0o700)?;
         self.sink.folder(&inner, 0o700)?;
@@ -129,7 +131,7 @@ impl Reader<'_> {
     }
 
     fn file(&mut self, source: &Path, path: &Path, rule: Rule) -> anyhow::Result<()> {
-        let opened = File::options().read(true).custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(source);
+        let opened = OpenOptions::new().read(true).custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(source);
         let Some(file) = unless_vanished(opened, source)? else { return Ok(()) };
         let about = file.metadata()?;
         // What is appended from now on is in the WAL.

@@ -1,7 +1,6 @@
 //! File-level checks of the old data directory, its destination and this member.
 
-use std::fs;
-use std::os::unix::fs::{MetadataExt, PermissionsExt as _, chown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -10,6 +9,7 @@ use regent_engine::{Finding, Heritage};
 use regent_node::config::{Config, Database};
 use regent_node::disk_reserve;
 use regent_node::pod::existing_data::ASIDE;
+use regent_sys::fs;
 
 use super::mounts;
 
@@ -64,7 +64,7 @@ impl DataDirFacts {
     pub(super) fn look(config: &Config, database: &Database, from: &Path) -> anyhow::Result<Self> {
         let (to, meta) = (database.data_dir.clone(), fs::metadata(from)?);
         let home = to.ancestors().skip(1).find(|path| path.exists()).unwrap_or_else(|| Path::new("/"));
-        let in_place = to.canonicalize().is_ok_and(|to| to == from);
+        let in_place = fs::canonicalize(&to).is_ok_and(|to| to == from);
         let parent = to.parent().filter(|parent| parent.exists());
         let free = disk_reserve::free(from)?;
         Ok(Self {
@@ -175,7 +175,7 @@ pub(super) fn pour(from: &Path, to: &Path) -> anyhow::Result<()> {
         fs::create_dir_all(to).with_context(|| format!("cannot create {}", to.display()))?;
         for dir in [to, to.parent().unwrap_or(to)] {
             // Whoever may not give it away has made it himself.
-            let _own = chown(dir, Some(meta.uid()), Some(meta.gid()));
+            let _own = fs::chown(dir, Some(meta.uid()), Some(meta.gid()));
         }
         fs::set_permissions(to, fs::Permissions::from_mode(0o700)).with_context(|| format!("cannot close {}", to.display()))?;
     }
@@ -194,7 +194,7 @@ pub(super) fn pour(from: &Path, to: &Path) -> anyhow::Result<()> {
     }
     for dir in [from, to] {
         if dir.exists() {
-            fs::File::open(dir)?.sync_all()?;
+            fs::open(dir)?.sync_all()?;
         }
     }
     Ok(())
@@ -229,7 +229,7 @@ pub(super) fn not_clean(dir: &Path, engine: EngineKind, log_index: &str) -> Opti
         EngineKind::Mysql | EngineKind::Mariadb => {
             // As far as the flags of its first event.
             let mut start = [0; 22];
-            std::io::Read::read_exact(&mut fs::File::open(newest_log(dir, log_index)?).ok()?, &mut start).ok()?;
+            std::io::Read::read_exact(&mut fs::open(newest_log(dir, log_index)?).ok()?, &mut start).ok()?;
             in_use(&start).then(|| "its binary log was not closed".to_owned())
         }
     }
@@ -242,8 +242,8 @@ pub(super) fn last_gtids(dir: &Path, log_index: &str) -> Option<String> {
 }
 
 fn newest_log(dir: &Path, log_index: &str) -> Option<PathBuf> {
-    let index = fs::read_to_string(dir.join(log_index)).ok().filter(|_| !log_index.is_empty())?;
-    Some(dir.join(index.lines().rfind(|line| !line.trim().is_empty())?))
+    let index = fs::read_to_string(fs::named_in(dir, log_index).ok()?).ok().filter(|_| !log_index.is_empty())?;
+    fs::named_in(dir, index.lines().rfind(|line| !line.trim().is_empty())?).ok()
 }
 
 /// `DB_SHUTDOWNED`.

@@ -1,14 +1,16 @@
 //! The adoption journal, `adoption.json` in the agent's directory. It records the progress and what a rollback needs.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use anyhow::Context;
 use regent_core::EngineKind;
 use regent_engine::Heritage;
 use regent_node::config::Config;
 use regent_sys::file::write_private;
+use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
 use super::rules::ClientAuthFiles;
@@ -77,7 +79,7 @@ impl Journal {
 
     pub(super) fn read(directory: &Path) -> anyhow::Result<Option<Self>> {
         let path = directory.join(FILE);
-        match fs::read(&path) {
+        match read_unchanged(directory) {
             Ok(text) => Ok(Some(serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))?)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
@@ -87,7 +89,17 @@ impl Journal {
     pub(super) fn write(&self, directory: &Path) -> anyhow::Result<()> {
         fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
         let path = directory.join(FILE);
-        write_private(&path, &serde_json::to_vec_pretty(self)?).with_context(|| format!("cannot write {}", path.display()))
+        let text = serde_json::to_vec_pretty(self)?;
+        write_private(&path, &text).with_context(|| format!("cannot write {}", path.display()))?;
+        if fs::is_root()
+            && let Err(error) = write_private(&roots_copy(directory), &text)
+        {
+            eprintln!(
+                "warning: cannot write {}, so --undo may ask you to check the journal: {error}",
+                roots_copy(directory).display()
+            );
+        }
+        Ok(())
     }
 
     /// Whether it was written so long ago that what it says of a server that runs may not hold any more.
@@ -115,7 +127,7 @@ impl Journal {
         }
         for name in WRITTEN_ANEW {
             let path = self.from.join(name);
-            let text = match fs::read(&path) {
+            let text = match read_setting_file(&self.from, name) {
                 Ok(bytes) => Some(SavedFile::from(bytes)),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                 Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
@@ -127,8 +139,37 @@ impl Journal {
 
     pub(super) fn remove(directory: &Path) -> anyhow::Result<()> {
         let path = directory.join(FILE);
+        let _only_root_has_one = fs::remove_file(roots_copy(directory));
         fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))
     }
+}
+
+/// `postgresql.conf` may be a link to a file of root's, which is then read with the rights of the server's user.
+pub(super) fn read_setting_file(data: &Path, name: &str) -> io::Result<Vec<u8>> {
+    let path = data.join(name);
+    if path.is_symlink() && path.is_file() {
+        fs::as_owner_of(&fs::metadata(fs::pin(data)?)?, || fs::read(&path))?
+    } else {
+        fs::read(path)
+    }
+}
+
+/// The journal names paths that root renames and writes, but systemd gives it to the agent's user along with its directory.
+/// Root then accepts it only if it equals root's own copy.
+fn read_unchanged(directory: &Path) -> io::Result<Vec<u8>> {
+    let read = |path: PathBuf| {
+        let file = fs::open(path)?;
+        io::Result::Ok((file.metadata()?.uid(), io::read_to_string(file)?.into_bytes()))
+    };
+    let (owner, text) = read(directory.join(FILE))?;
+    if !fs::is_root() || owner == 0 || read(roots_copy(directory)).is_ok_and(|(owner, copy)| owner == 0 && copy == text) {
+        return Ok(text);
+    }
+    Err(io::Error::other("another user may have changed it: check the paths in it, then make root its owner (chown)"))
+}
+
+fn roots_copy(directory: &Path) -> PathBuf {
+    directory.with_added_extension(FILE)
 }
 
 // === impl SavedFile ===

@@ -1,12 +1,12 @@
 //! Warns about edits to configuration files mounted into a pod. They apply only once, when its server is adopted.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::process::Command;
 
 use regent_core::EngineKind;
 use regent_node::config::Config;
 use regent_sys::file::write_private;
+use regent_sys::fs;
 
 use super::restart_source::command_of;
 

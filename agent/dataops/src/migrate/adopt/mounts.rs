@@ -1,10 +1,10 @@
 //! Predicts whether a directory can be renamed, so that an adoption fails before it stops the server.
 
-use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use regent_engine::Finding;
+use regent_sys::fs;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statfs, statx};
 
 /// Whether a rename between these existing paths fails. Bind mounts share a device, and Btrfs subvolumes share a mount.

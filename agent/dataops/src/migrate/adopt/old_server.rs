@@ -3,18 +3,20 @@
 use std::collections::BTreeSet;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use regent_core::EngineKind;
 use regent_engine::examine::examine;
 use regent_engine::{Access, Examined, Finding, Secret};
 use regent_node::config::read_given;
+use regent_sys::fs::{self, OpenOptions};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{Gid, Mode, OFlags, Uid};
+use rustix::fs::{Gid, OFlags, Uid};
 use rustix::process::{Pid, PidfdFlags, Signal};
 
 /// Programs that count as servers.
@@ -80,8 +82,8 @@ impl OldServer {
     /// A directory as the server sees it, which may be in a root or in mounts of its own; by a path that any user of this process may take.
     fn reach(&self, dir: &Path) -> anyhow::Result<(OwnedFd, PathBuf)> {
         let theirs = format!("/proc/{}/root{}", self.pid, dir.display());
-        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let open = |path: &Path| rustix::fs::open(path, flags, Mode::empty());
+        let flags = (OFlags::PATH | OFlags::DIRECTORY).bits().cast_signed();
+        let open = |path: &Path| OpenOptions::new().read(true).custom_flags(flags).open(path).map(OwnedFd::from);
         let held = open(Path::new(&theirs)).or_else(|_| open(dir));
         let held = held.with_context(|| format!("cannot reach the old server's socket in {}", dir.display()))?;
         let path = format!("/proc/self/fd/{}", held.as_raw_fd()).into();

@@ -6,7 +6,6 @@
 //!                                                                     └─ refused: nothing changes, the pod waits for the user
 //! ```
 
-use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -18,6 +17,7 @@ use regent_node::config::Config;
 use regent_node::logs::LogFormat;
 use regent_node::pod::existing_data;
 use regent_node::{disk_reserve, logs, pod};
+use regent_sys::fs;
 
 use super::journal::{Journal, Step};
 use super::restart_source::InspectionServer;

@@ -1,7 +1,6 @@
 //! Handles the existing replicas of an adopted primary. They are stopped and their data directories are renamed, with the
 //! contents unchanged. Their members then clone from the cluster.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -9,6 +8,7 @@ use regent_core::Reason;
 use regent_engine::Heritage;
 use regent_node::config::{Config, Database};
 use regent_node::pod::existing_data::ASIDE;
+use regent_sys::fs;
 
 use super::{AdoptArgs, data_dir, how_to_stop, mounts, old_server};
 
@@ -17,7 +17,8 @@ const PART: &str = "before-regent.part";
 
 pub(super) fn set_aside(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Result<()> {
     let from = args.from.clone().unwrap_or_else(|| database.data_dir.clone());
-    let from = from.canonicalize().with_context(|| format!("{}: specify the old data directory with --from", from.display()))?;
+    let from =
+        fs::canonicalize(&from).with_context(|| format!("{}: specify the old data directory with --from", from.display()))?;
     ensure!(
         !config.directory.join("raft").exists(),
         Reason::AlreadyBootstrapped.tag(format!(
@@ -114,7 +115,7 @@ fn move_aside(from: &Path, aside: &Path) -> anyhow::Result<()> {
         data_dir::pour(from, &whole)?;
     }
     fs::rename(&whole, aside).with_context(|| format!("cannot rename {} to {}", whole.display(), aside.display()))?;
-    fs::File::open(parent)?.sync_all().with_context(|| format!("cannot sync {}", parent.display()))
+    fs::open(parent)?.sync_all().with_context(|| format!("cannot sync {}", parent.display()))
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Starts a pod's old server with its original binary, configuration and files, but without network access.
 
-use std::fs;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::thread::sleep;
@@ -12,6 +11,7 @@ use regent_core::EngineKind;
 use regent_engine::{EngineError, Fault};
 use regent_node::config::Config;
 use regent_node::pod;
+use regent_sys::fs;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{mounted, old_server, rules};
@@ -161,7 +161,7 @@ impl InspectionServer {
         let text = fs::read(theirs).with_context(|| format!("cannot read the old server's rules in '{}'", theirs.display()))?;
         // They may name files that lie beside them.
         for entry in theirs.parent().and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten().flatten() {
-            let _there = symlink(entry.path(), self.folder.join(entry.file_name()));
+            let _there = fs::symlink(entry.path(), self.folder.join(entry.file_name()));
         }
         fs::write(self.folder.join(RULES), text).context("cannot write the client authentication rules")
     }

@@ -1,9 +1,8 @@
 //! Imports the old server's client authentication rules into a file that all members have.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::net::{IpAddr, ToSocketAddrs as _};
-use std::os::unix::fs::{MetadataExt as _, chown};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -11,6 +10,7 @@ use regent_engine::Finding;
 use regent_engine::client_rules::{ClientRules, inherit};
 use regent_node::config::{Config, Database};
 use regent_sys::file::write_private;
+use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
 /// What is written for it, if anything.
@@ -142,7 +142,7 @@ impl ClientAuthFiles {
             // It may hold the password of a directory: for those who read the agent's other files. In a pod all have one user.
             if rustix::process::geteuid().is_root() {
                 let owner = fs::metadata(&database.admin_password_file)?;
-                chown(file, Some(owner.uid()), Some(owner.gid()))
+                fs::chown(file, Some(owner.uid()), Some(owner.gid()))
                     .with_context(|| format!("cannot change the owner of {}", file.display()))?;
             }
         }

@@ -3,10 +3,10 @@
 //! This is safe only while no other member can hold newer data. The user must stop the other members, which would otherwise fail
 //! over, and confirm that none of them has been primary.
 
-use std::os::unix::fs::{MetadataExt, chown};
+use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
-use std::{fs, io};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use regent_core::member::Record;
@@ -14,6 +14,7 @@ use regent_core::{MemberId, Reason};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_node::state::record::RecordFile;
+use regent_sys::fs;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -129,16 +130,17 @@ async fn give_back(config: &Config, me: MemberId, journal: &Journal) -> anyhow::
 /// The data directory's own files, as they were.
 fn restore_files(journal: &Journal) -> anyhow::Result<()> {
     let (data, owner) = (&journal.to, fs::metadata(&journal.to)?);
-    let copied = journal.old.files.iter().map(|file| data.join(&file.path));
+    let copied = journal.old.files.iter().map(|file| fs::named_in(data, &file.path)).collect::<io::Result<Vec<_>>>()?;
     for file in OURS.iter().map(|name| data.join(name)).chain(copied) {
         remove(&file)?;
     }
     for (name, text) in &journal.kept {
         let path = data.join(name);
         match text {
+            Some(text) if super::journal::read_setting_file(data, name).is_ok_and(|now| now == text.as_ref()) => {}
             Some(text) => {
                 fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
-                chown(&path, Some(owner.uid()), Some(owner.gid()))?;
+                fs::chown(&path, Some(owner.uid()), Some(owner.gid()))?;
             }
             None => remove(&path)?,
         }

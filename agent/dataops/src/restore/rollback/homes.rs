@@ -4,13 +4,13 @@
 //!   <home>/ib_…  ◄──►  <home>/.regent-moving/  ◄── one rename ──►  <home>/.regent-before/
 //! ```
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use regent_core::MemberId;
 use regent_node::config::Config;
 use regent_supervisor::protocol::Home;
+use regent_sys::fs;
 
 use super::{remove, rename};
 
@@ -74,5 +74,5 @@ impl Homes {
 }
 
 fn sync(directory: &Path) -> anyhow::Result<()> {
-    fs::File::open(directory).and_then(|open| open.sync_all()).with_context(|| format!("cannot sync {}", directory.display()))
+    fs::open(directory).and_then(|open| open.sync_all()).with_context(|| format!("cannot sync {}", directory.display()))
 }

@@ -4,7 +4,6 @@
 //!   validate ─► mark the data unfinished ─► record ─► remove leftover copies ─► record ─► … ─► finished
 //! ```
 
-use std::fs::{self, File};
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -12,6 +11,7 @@ use regent_core::Position;
 use regent_node::state::snapshot_marks;
 use regent_node::state::snapshot_marks::Mark;
 use regent_sys::file::{with_suffix, write_private};
+use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
 /// In the agent's folder. It stays: another snapshot's counts for nothing.
@@ -46,7 +46,7 @@ impl SnapshotJournal {
             Some(begun) => begun,
             None => {
                 let mark = snapshot_marks::judge(data, id)?;
-                let file = File::create(&unfinished).and_then(|file| file.sync_all());
+                let file = fs::create(&unfinished).and_then(|file| file.sync_all());
                 file.with_context(|| format!("cannot write {}", unfinished.display()))?;
                 let begun = Self { mark, cleared: false, goal: None };
                 begun.write(home)?;

@@ -8,7 +8,6 @@
 //!   regent-agent.new, with the file `copied` ─► regent-agent
 //! ```
 
-use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
@@ -16,6 +15,7 @@ use anyhow::Context as _;
 use regent_node::pod::ownership::COPIED;
 use regent_node::state::snapshot_marks;
 use regent_sys::file::with_suffix;
+use regent_sys::fs;
 
 use crate::restore::rollback;
 
@@ -51,8 +51,8 @@ pub(super) fn renew(folder: &Path, data: &Path, id: &str) -> anyhow::Result<()> 
 fn make(folder: &Path, id: &str) -> io::Result<()> {
     fs::create_dir(folder)?;
     fs::write(folder.join(COPIED), id)?;
-    File::open(folder.join(COPIED))?.sync_all()?;
-    File::open(folder)?.sync_all()
+    fs::open(folder.join(COPIED))?.sync_all()?;
+    fs::open(folder)?.sync_all()
 }
 
 #[cfg(test)]

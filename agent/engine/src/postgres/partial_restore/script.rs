@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use regent_supervisor::protocol::{Ask, FileContent, Job, Tool};
+use regent_sys::fs::{OpenOptions, open_fifo};
 use tokio::net::unix::pipe;
 
 use super::dependencies::Ids;
@@ -105,7 +106,9 @@ impl Plan {
         database: &str,
     ) -> Result<(), EngineError> {
         let fifo = primary.loader_dir.join(FIFO);
-        let mut pipe = pipe::OpenOptions::new().read_write(true).open_sender(&fifo).map_err(|error| broken(&error))?;
+        let mut pipe = open_fifo(&fifo, OpenOptions::new().read(true).write(true))
+            .and_then(pipe::Sender::from_file)
+            .map_err(|error| broken(&error))?;
         let (mut env, secret) =
             way(&Config { run_dir: primary.loader_dir.to_owned(), ..primary.config.clone() }, "part.pgpass", database);
         for (_, options) in env.iter_mut().filter(|(name, _)| name == "PGOPTIONS") {
@@ -175,7 +178,9 @@ impl Tools<'_> {
     ) -> Result<(), EngineError> {
         let ((env, secret), fifo) = (way(self.config, "part.pgpass", self.database), self.config.run_dir.join(FIFO));
         // Open for writing too, so that only the end of the job means that all was written.
-        let pipe = pipe::OpenOptions::new().read_write(true).open_receiver(&fifo).map_err(|error| broken(&error))?;
+        let pipe = open_fifo(&fifo, OpenOptions::new().read(true).write(true))
+            .and_then(pipe::Receiver::from_file)
+            .map_err(|error| broken(&error))?;
         let job = job(tool, args, (env, input.into_iter().chain([secret]).collect()), [None, Some(fifo)]);
         let (mut ended, mut buffer) = (std::pin::pin!(run_job(self.host, "dump the backup", job, LONG)), vec![0; BUFFER]);
         loop {

@@ -3,8 +3,7 @@
 //! Every start passes through [`Isolated`]. It first redirects or refuses whatever in the copy points outside, which needs no
 //! kernel support. It then has the supervisor start the server in a [`Sandbox`], which also stops what nobody foresaw.
 
-use std::fs;
-use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +15,7 @@ use regent_engine::{EngineError, Fault, Host};
 use regent_supervisor::protocol::{Ask, Done, Job, Start, Tool};
 use regent_supervisor::sandbox::{Network, Sandbox};
 use regent_sys::file::with_suffix;
+use regent_sys::fs;
 
 use super::{keyring, tablespaces};
 use crate::config::{Database, Supervisor};
@@ -74,7 +74,7 @@ impl Limits {
             }
             EngineKind::Mysql => {
                 let (tmp, owner) = (with_suffix(&self.data, ".tmp"), fs::metadata(&self.data)?);
-                fs::create_dir_all(&tmp).and_then(|()| lchown(&tmp, Some(owner.uid()), Some(owner.gid())))?;
+                fs::create_dir_all(&tmp).and_then(|()| fs::lchown(&tmp, Some(owner.uid()), Some(owner.gid())))?;
                 start
                     .args
                     .extend(["tmpdir", "innodb-tmpdir", "replica-load-tmpdir"].map(|name| format!("--{name}={}", tmp.display())));
@@ -147,7 +147,8 @@ fn links_out(data: &Path) -> anyhow::Result<Vec<(PathBuf, PathBuf)>> {
             if kind.is_dir() && !path.ends_with("lost+found") {
                 folders.push(path);
             } else if kind.is_symlink() && holds_data(path.strip_prefix(data)?) {
-                let is_inside = path.canonicalize().is_ok_and(|to| data.canonicalize().is_ok_and(|data| to.starts_with(data)));
+                let is_inside =
+                    fs::canonicalize(&path).is_ok_and(|to| fs::canonicalize(data).is_ok_and(|data| to.starts_with(data)));
                 found.extend((!is_inside).then_some((path.clone(), folder.join(fs::read_link(&path)?))));
             } else if path.extension().is_some_and(|end| end == "isl") {
                 // InnoDB's link to a table with a DATA DIRECTORY. `mariadb-backup` puts the table itself beside it.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use regent_core::server_settings::variable_name;
+use regent_sys::fs;
 
 use crate::config::Supervisor;
 
@@ -38,7 +39,7 @@ fn plugin_dirs(settings: &Settings<'_>, supervisor: &Supervisor) -> Vec<PathBuf>
 }
 
 fn configured(file: &Path) -> Option<PathBuf> {
-    let configuration: serde_json::Value = serde_json::from_slice(&std::fs::read(file).ok()?).ok()?;
+    let configuration: serde_json::Value = serde_json::from_slice(&fs::read(file).ok()?).ok()?;
     configuration["path"].as_str().map(PathBuf::from)
 }
 

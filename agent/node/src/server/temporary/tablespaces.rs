@@ -2,7 +2,6 @@
 //! Blocks.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
@@ -10,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use regent_engine::temporary::COPIED_TABLESPACES;
 use regent_supervisor::homes::{ORIGINAL_LOCATIONS, original_locations};
+use regent_sys::fs::{self, OpenOptions};
 use rustix::fs::OFlags;
 
 /// Without it a standby refuses a directory in `pg_tblspc`. In this file it reaches every replica with the data.
@@ -27,6 +27,7 @@ pub(super) fn move_inside(data: &Path) -> anyhow::Result<()> {
         let (Ok(target), Ok(oid)) = (fs::read_link(&link), oid) else { continue };
         // The copy had another name when the link was made.
         let original: PathBuf = target.iter().skip_while(|name| *name != COPIED_TABLESPACES).skip(1).collect();
+        anyhow::ensure!(original.iter().all(|name| name != ".."), "{} leads out of the copy", link.display());
         anyhow::ensure!(!original.as_os_str().is_empty(), "tablespace {} was created during the copy", target.display());
         locations.insert(original, (oid, link));
     }
@@ -51,11 +52,11 @@ pub fn record(data: &Path, new: BTreeMap<u32, PathBuf>) -> anyhow::Result<()> {
     }
     let mut all = original_locations(data)?;
     all.extend(new);
-    write(data, ORIGINAL_LOCATIONS, fs::File::options().write(true).truncate(true), &serde_json::to_vec(&all)?)?;
+    write(data, ORIGINAL_LOCATIONS, OpenOptions::new().write(true).truncate(true), &serde_json::to_vec(&all)?)?;
     if fs::read(data.join("postgresql.conf")).is_ok_and(|text| text.ends_with(ALLOW.as_bytes())) {
         return Ok(());
     }
-    write(data, "postgresql.conf", fs::File::options().append(true), ALLOW.as_bytes())
+    write(data, "postgresql.conf", OpenOptions::new().append(true), ALLOW.as_bytes())
 }
 
 fn write(data: &Path, name: &str, how: &mut fs::OpenOptions, bytes: &[u8]) -> anyhow::Result<()> {

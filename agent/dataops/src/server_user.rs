@@ -1,0 +1,19 @@
+//! Starts programs as the server's user. That user may own the server's binaries, and controls every path in the data directory.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Context as _;
+use regent_node::config::{Config, Supervisor};
+use regent_supervisor::command_as;
+
+/// A binary of the server, in the server's root directory.
+pub(crate) fn server_binary(supervisor: &Supervisor, program: &Path) -> anyhow::Result<Command> {
+    Ok(command_as(supervisor.user.as_deref(), supervisor.root.as_deref(), true, program)?)
+}
+
+/// A program of this host, such as `cp`.
+pub(crate) fn host_tool(config: &Config, program: &str) -> anyhow::Result<Command> {
+    let supervisor = config.supervisor.as_ref().context("a witness has no database")?;
+    Ok(command_as(supervisor.user.as_deref(), supervisor.root.as_deref(), false, Path::new(program))?)
+}

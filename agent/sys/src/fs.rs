@@ -1,0 +1,204 @@
+//! `std::fs` for code that may run as root in directories that other users can write.
+//!
+//! Root never passes such a path to the kernel. It opens one component after the other without following links, and then acts on
+//! the handle, so a concurrent rename changes nothing. In a directory that another user can write:
+//!
+//! * A symbolic link must lead to that user's own files. A `pg_wal` on another disk does, and `/etc/shadow` does not.
+//! * A hard link to somebody else's private file is refused.
+//! * A FIFO or device in place of a file is refused before it is opened.
+//!
+//! A path that is read from such a user's file is as dangerous as a link, and must pass [`named_in`].
+//!
+//! Other users get the behaviour of `std::fs`, because the kernel checks their rights. [`metadata`] is not guarded: it opens
+//! nothing. The `clippy.toml` of this crate forbids the unguarded functions in every crate that links to it.
+
+#![allow(clippy::disallowed_methods, reason = "this module wraps them")]
+
+mod fifo;
+mod open;
+mod resolve;
+#[cfg(test)]
+mod tests;
+mod trust;
+
+use std::ffi::OsString;
+pub use std::fs::{File, FileType, Metadata, Permissions, metadata, symlink_metadata};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
+
+pub use fifo::{create_fifo, open_fifo};
+pub use open::{OpenOptions, copy, create, open, read, read_to_string, write};
+pub use resolve::{Pinned, pin};
+use resolve::{pin_link, pin_name};
+use rustix::fs::{CWD, Gid, RenameFlags, Uid};
+pub use trust::{named_in, normalize};
+
+/// An entry of [`read_dir`].
+#[derive(Debug)]
+pub struct DirEntry {
+    inner: std::fs::DirEntry,
+    path: PathBuf,
+}
+
+impl DirEntry {
+    /// The path given to [`read_dir`], joined with the name.
+    pub fn path(&self) -> PathBuf {
+        self.path.clone()
+    }
+
+    /// The last component of the path.
+    pub fn file_name(&self) -> OsString {
+        self.inner.file_name()
+    }
+
+    /// Does not follow a link.
+    pub fn file_type(&self) -> io::Result<FileType> {
+        self.inner.file_type()
+    }
+
+    /// Does not follow a link.
+    pub fn metadata(&self) -> io::Result<Metadata> {
+        self.inner.metadata()
+    }
+}
+
+/// The iterator of [`read_dir`].
+#[derive(Debug)]
+pub struct ReadDir {
+    inner: std::fs::ReadDir,
+    path: PathBuf,
+}
+
+impl Iterator for ReadDir {
+    type Item = io::Result<DirEntry>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        Some(self.inner.next()?.map(|inner| DirEntry { path: self.path.join(inner.file_name()), inner }))
+    }
+}
+
+/// See [`std::fs::read_dir`].
+pub fn read_dir(path: impl AsRef<Path>) -> io::Result<ReadDir> {
+    Ok(ReadDir { inner: std::fs::read_dir(pin(&path)?)?, path: path.as_ref().to_owned() })
+}
+
+/// See [`std::fs::canonicalize`].
+pub fn canonicalize(path: impl AsRef<Path>) -> io::Result<PathBuf> {
+    pin(path)?.real_path()
+}
+
+/// See [`std::fs::read_link`]. Pass the result to [`named_in`] before you open it.
+pub fn read_link(path: impl AsRef<Path>) -> io::Result<PathBuf> {
+    std::fs::read_link(pin_name(path.as_ref())?)
+}
+
+/// See [`std::fs::create_dir`].
+pub fn create_dir(path: impl AsRef<Path>) -> io::Result<()> {
+    create_dir_with_mode(path, 0o777)
+}
+
+/// Creates a directory with `mode`, less the umask.
+pub fn create_dir_with_mode(path: impl AsRef<Path>, mode: u32) -> io::Result<()> {
+    std::fs::DirBuilder::new().mode(mode).create(pin_name(path.as_ref())?)
+}
+
+/// See [`std::fs::create_dir_all`].
+pub fn create_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
+    create_dir_all_with_mode(path, 0o777)
+}
+
+/// Creates a directory and its missing parents with `mode`, less the umask.
+pub fn create_dir_all_with_mode(path: impl AsRef<Path>, mode: u32) -> io::Result<()> {
+    let missing: Vec<&Path> = path.as_ref().ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.is_dir()).collect();
+    missing.into_iter().rev().try_for_each(|dir| match create_dir_with_mode(dir, mode) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists && dir.is_dir() => Ok(()),
+        created => created,
+    })
+}
+
+/// See [`std::fs::remove_file`].
+pub fn remove_file(path: impl AsRef<Path>) -> io::Result<()> {
+    std::fs::remove_file(pin_name(path.as_ref())?)
+}
+
+/// See [`std::fs::remove_dir`].
+pub fn remove_dir(path: impl AsRef<Path>) -> io::Result<()> {
+    std::fs::remove_dir(pin_name(path.as_ref())?)
+}
+
+/// See [`std::fs::remove_dir_all`], which descends by handles and follows no link.
+pub fn remove_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
+    std::fs::remove_dir_all(pin_name(path.as_ref())?)
+}
+
+/// See [`std::fs::rename`].
+pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
+    std::fs::rename(pin_name(from.as_ref())?, pin_name(to.as_ref())?)
+}
+
+/// See `renameat2(2)`.
+pub fn rename_with(from: &Path, to: &Path, flags: RenameFlags) -> io::Result<()> {
+    Ok(rustix::fs::renameat_with(CWD, pin_name(from)?.as_ref(), CWD, pin_name(to)?.as_ref(), flags)?)
+}
+
+/// See [`std::fs::hard_link`].
+pub fn hard_link(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
+    std::fs::hard_link(pin_name(from.as_ref())?, pin_name(to.as_ref())?)
+}
+
+/// Creates a symbolic link as the owner of its directory, who could move a link of root's to a place where it is trusted.
+pub fn symlink(target: impl AsRef<Path>, link: impl AsRef<Path>) -> io::Result<()> {
+    let (target, link) = (target.as_ref(), pin_name(link.as_ref())?);
+    as_owner_of(&metadata(link.as_ref().with_file_name("."))?, || std::os::unix::fs::symlink(target, &link))?
+}
+
+/// See [`std::fs::set_permissions`].
+pub fn set_permissions(path: impl AsRef<Path>, permissions: Permissions) -> io::Result<()> {
+    std::fs::set_permissions(pin(path)?, permissions)
+}
+
+/// See [`std::os::unix::fs::chown`].
+pub fn chown(path: impl AsRef<Path>, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
+    std::os::unix::fs::chown(pin(path)?, uid, gid)
+}
+
+/// See [`std::os::unix::fs::lchown`].
+pub fn lchown(path: impl AsRef<Path>, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
+    if !is_root() {
+        return std::os::unix::fs::lchown(path, uid, gid);
+    }
+    // The kernel stops at the file that a descriptor names, even if that is a link.
+    std::os::unix::fs::chown(pin_link(path.as_ref())?, uid, gid)
+}
+
+/// See [`UnixListener::bind`].
+pub fn bind(path: &Path) -> io::Result<UnixListener> {
+    // Clients may need the real path, so it must fit into a socket address too.
+    std::os::unix::net::SocketAddr::from_pathname(path)?;
+    UnixListener::bind(pin_name(path)?)
+}
+
+/// Runs `work` with the user and group of a file, if this process is root. Linux keeps these IDs per thread.
+pub fn as_owner_of<T: Send>(file: &Metadata, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+    let (uid, gid) = (Uid::from_raw(file.uid()), Gid::from_raw(file.gid()));
+    let switch_and_work = || {
+        if is_root() && !uid.is_root() {
+            rustix::thread::set_thread_groups(&[])?;
+            // The real and saved IDs stay root's, so that the user cannot signal or trace this process.
+            rustix::thread::set_thread_res_gid(Gid::ROOT, gid, Gid::ROOT)?;
+            rustix::thread::set_thread_res_uid(Uid::ROOT, uid, Uid::ROOT)?;
+        }
+        Ok(work())
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, switch_and_work)?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+/// Whether this thread acts as root.
+pub fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}

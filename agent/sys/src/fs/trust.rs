@@ -1,0 +1,94 @@
+//! Decides by owners and modes where another user's links and paths may lead root.
+
+use std::fs::Metadata;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Component, Path, PathBuf};
+
+use super::{is_root, metadata, pin};
+
+const GROUP_WRITE: u32 = 0o020;
+const OTHER_WRITE: u32 = 0o002;
+const STICKY: u32 = 0o1000;
+
+/// The unprivileged user who may have chosen a link's text or position.
+#[derive(Clone, Copy)]
+pub(super) enum Author {
+    User {
+        uid: u32,
+        gid: u32,
+    },
+    /// Root owns the file, but others can replace or move it.
+    Unknown,
+}
+
+impl Author {
+    /// `None` if only root controls the link.
+    pub(super) fn of_link(directory: &Metadata, link: &Metadata) -> Option<Self> {
+        let is_movable = directory.uid() != 0 || (is_shared(directory) && directory.mode() & STICKY == 0);
+        Self::owner_of(link).or_else(|| is_movable.then_some(Self::Unknown))
+    }
+
+    fn of_files_in(directory: &Metadata) -> Option<Self> {
+        Self::owner_of(directory).or_else(|| is_shared(directory).then_some(Self::Unknown))
+    }
+
+    fn owner_of(file: &Metadata) -> Option<Self> {
+        (file.uid() != 0).then(|| Self::User { uid: file.uid(), gid: file.gid() })
+    }
+
+    /// A directory of root's counts if the author's group may write it, as is common for the root of a volume.
+    pub(super) fn owns(self, file: &Metadata) -> bool {
+        let is_for_group =
+            file.is_dir() && file.uid() == 0 && file.gid() != 0 && file.mode() & (GROUP_WRITE | STICKY) == GROUP_WRITE;
+        match self {
+            Self::User { uid, gid } => file.uid() == uid || (is_for_group && file.gid() == gid),
+            Self::Unknown => file.uid() != 0 || is_for_group,
+        }
+    }
+}
+
+/// Whether a user other than root can create entries. The group bits also cover ACLs.
+pub(super) fn is_shared(directory: &Metadata) -> bool {
+    directory.uid() != 0 || directory.mode() & (GROUP_WRITE | OTHER_WRITE) != 0
+}
+
+/// A second defence behind `fs.protected_hardlinks`, which keeps users from creating such a link.
+pub(super) fn check_hard_link(directory: &Metadata, file: &Metadata) -> io::Result<()> {
+    let is_foreign = file.uid() == 0 || file.uid() != directory.uid();
+    if is_shared(directory) && !file.is_dir() && file.nlink() > 1 && is_foreign {
+        return Err(refusal("it is a hard link to a file that the directory's user does not own: remove it"));
+    }
+    Ok(())
+}
+
+/// Resolves `path`, which a file or link in `directory` names. Root accepts it only if it stays in that directory, or leads to
+/// files of the directory's user. The error does not quote it.
+pub fn named_in(directory: &Path, path: impl AsRef<Path>) -> io::Result<PathBuf> {
+    let path = directory.join(path);
+    let author = if is_root() { Author::of_files_in(&metadata(pin(directory)?)?) } else { None };
+    let Some(author) = author else { return Ok(path) };
+    // Without `..`, only a link can lead out of what is checked here, and each later use checks links again.
+    let path = normalize(&std::path::absolute(path)?);
+    let existing = path.ancestors().find(|above| above.exists()).unwrap_or(&path);
+    if path.starts_with(directory) || (!path.starts_with("/proc") && author.owns(&metadata(pin(existing)?)?)) {
+        return Ok(path);
+    }
+    Err(refusal(&format!("a file in {} names a path that this directory's user does not own", directory.display())))
+}
+
+/// Removes `.` and `..` from an absolute path, without looking at the disk.
+pub fn normalize(path: &Path) -> PathBuf {
+    path.components().fold(PathBuf::new(), |mut normal, component| {
+        if component == Component::ParentDir {
+            normal.pop();
+        } else {
+            normal.push(component);
+        }
+        normal
+    })
+}
+
+pub(super) fn refusal(why: &str) -> io::Error {
+    io::Error::new(ErrorKind::PermissionDenied, why)
+}
