@@ -74,6 +74,7 @@ def _root(versions: tuple[str, ...]) -> Path:
         run("mount", "--mkdir", "-t", "tmpfs", "none", "/run/regent-data")
     top = Path(tempfile.mkdtemp(dir="/run/regent-data"))
     upper, work, root = (directory(top, name) for name in ("upper", "work", "root"))
+    shutil.chown(upper, 0, 0)
     lower = ":".join(layer.strip() for layer in layers)
     run("mount", "-t", "overlay", "overlay", "-o", f"lowerdir={lower},upperdir={upper},workdir={work}", root)
     # A newer Debian links /lib to /usr/lib, which hides the libraries of an older one.

@@ -75,6 +75,27 @@ def back_up():
         assert not succeeds(host, "systemctl is-failed 'regent-*'")
 
 
+def as_supervisor(host, command):
+    return succeeds(host, f"nsenter --mount --target $(systemctl show --value -p MainPID regent-supervisor) {command}")
+
+
+def check_confinement():
+    assert as_supervisor("db2", "touch /srv/elsewhere")
+    for command in ("touch /usr/bin/x", "touch /etc/regent/x", "grep . /etc/regent/token", "cat /etc/regent/tls/m2.key"):
+        assert not as_supervisor("db2", command), command
+    assert not run("db1", "find /var/backups/regent -mindepth 1 -perm /o=rwx").strip()
+
+    # db2 keeps the manual's stricter settings for the rest of the test.
+    strict = (CHAOS.parent / "docs/security/systemd.md").read_text().split("```ini\n")[1].split("```")[0]
+    run(
+        "db2",
+        f"""echo '{strict}' > /etc/systemd/system/regent-supervisor.service.d/strict.conf
+        systemctl daemon-reload; systemctl restart regent-supervisor regent-agent""",
+    )
+    wait_for("m2 to rejoin", lambda: answers(2, "replica"))
+    assert not as_supervisor("db2", "touch /srv/elsewhere")
+
+
 def reload_the_agent():
     wait_for_members()
     started = sql("SELECT pg_postmaster_start_time()")
@@ -114,6 +135,7 @@ def test_units(empty_hosts):
     start_old_server()
     adopt()
     back_up()
+    check_confinement()
     reload_the_agent()
     stop_and_start()
     stop(lose_the_host())
