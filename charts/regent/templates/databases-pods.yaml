@@ -20,23 +20,16 @@ spec:
       expression: "has(object.spec.pod) ? object.spec.pod : {}"
     - name: places
       expression: "['nodeSelector', 'tolerations', 'affinity', 'topologySpreadConstraints']"
-    # What was there before is not this person's.
-    - name: known
-      expression: >-
-        oldObject == null ? [dyn('')] : [dyn(''), oldObject.spec.?backup.?secret.orValue(''), oldObject.spec.?backup.?keySecret.orValue(''),
-        oldObject.spec.?from.?secret.orValue(''), oldObject.spec.?from.?keySecret.orValue('')]
-    - name: secrets
-      expression: >-
-        [object.spec.?backup.?secret.orValue(''), object.spec.?backup.?keySecret.orValue(''),
-        object.spec.?from.?secret.orValue(''), object.spec.?from.?keySecret.orValue('')]
+    - name: oldPod
+      expression: "oldObject != null && has(oldObject.spec.pod) ? oldObject.spec.pod : {}"
   validations:
+    # The old value counts too: it may name an encryption key or client authentication rules.
     - expression: >-
-        (oldObject != null && has(oldObject.spec.pod) && variables.pod == oldObject.spec.pod) ||
-        (variables.pod.all(part, part in ['metadata', 'spec']) &&
-        (!has(variables.pod.metadata) || variables.pod.metadata.all(part, part == 'annotations')) &&
-        (!has(variables.pod.metadata) || !has(variables.pod.metadata.annotations) ||
-        variables.pod.metadata.annotations.all(key, key == 'regent.dev/settings')) &&
-        (!has(variables.pod.spec) || variables.pod.spec.all(part, part in variables.places))) || variables.free
+        variables.pod == variables.oldPod || [variables.pod, variables.oldPod].all(pod,
+        pod.all(part, part in ['metadata', 'spec']) &&
+        (!has(pod.metadata) || pod.metadata.all(part, part == 'annotations')) &&
+        (!has(pod.metadata) || !has(pod.metadata.annotations) || pod.metadata.annotations.all(key, key == 'regent.dev/settings')) &&
+        (!has(pod.spec) || pod.spec.all(part, part in variables.places))) || variables.free
       message: >-
         what the pods of a database run is for those who may make pods in this namespace; everybody may say nodeSelector, tolerations,
         affinity and topologySpreadConstraints, and the annotation regent.dev/settings
@@ -68,24 +61,11 @@ spec:
         settings by which the server runs programs, or loads libraries that its image does not have, are for those who may make pods in
         this namespace
       reason: Forbidden
-    # Whoever writes into a store, or begins with what is in it, uses its keys.
-    - expression: >-
-        variables.secrets.all(name, name in variables.known ||
-        authorizer.group('').resource('secrets').namespace(request.namespace).name(name).check('get').allowed()) || variables.free
-      message: a Database uses the Secrets that it names, so you must be allowed to read them
-      reason: Forbidden
     - expression: >-
         !has(object.spec.notifications) || variables.free || object.spec.notifications.all(target,
         oldObject != null && has(oldObject.spec.notifications) && target in oldObject.spec.notifications) ||
         authorizer.group('').resource('secrets').namespace(request.namespace).check('get').allowed()
       message: a notification target is a Secret, so you must be allowed to read the namespace's Secrets to add one
-      reason: Forbidden
-    # The claim could hold another application's data.
-    - expression: >-
-        variables.free || [object.spec.?backup.?claim.orValue(''), object.spec.?from.?claim.orValue('')].all(name, name == '' ||
-        (oldObject != null && name in [oldObject.spec.?backup.?claim.orValue(''), oldObject.spec.?from.?claim.orValue('')]) ||
-        authorizer.group('').resource('persistentvolumeclaims').namespace(request.namespace).name(name).check('update').allowed())
-      message: a Database mounts the PersistentVolumeClaims that it names, so you must be allowed to update them
       reason: Forbidden
     - expression: >-
         !has(object.spec.serviceAccount) || (oldObject != null && object.spec.?serviceAccount == oldObject.spec.?serviceAccount) ||

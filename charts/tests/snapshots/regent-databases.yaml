@@ -2226,6 +2226,159 @@ webhooks:
         path: /inject
         port: 443
 ---
+# Source: regent/templates/databases-backups.yaml
+# Whoever chooses a backup repository gets the data, and whoever chooses a source runs its code in the pods. So any choice but the
+# installation's default needs access to everything that opens the repositories.
+#
+# The cost limit of an expression allows two authorizer calls, so each Secret has its own validation.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: regent-databases-backups
+  labels:
+    app.kubernetes.io/name: regent
+    app.kubernetes.io/instance: regent
+    app.kubernetes.io/component: databases
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/part-of: regent
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: regent-0.2.0
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - { apiGroups: [regent.dev], apiVersions: ["*"], operations: [CREATE, UPDATE], resources: [databases] }
+  variables:
+    - name: disabled
+      expression: "{'store': 'none', 'claim': '', 'secret': '', 'keySecret': ''}"
+    - name: installation
+      expression: >-
+        {'store': "s3://all/regent", 'claim': '',
+        'secret': "backups", 'keySecret': ""}
+    - name: root
+      expression: >-
+        "s3://all/regent/"
+    - name: repository
+      expression: >-
+        [object.spec.?backup.?store.orValue('') == '' && !object.spec.?backup.?claim.hasValue() ? variables.installation :
+        {'store': string(object.spec.?backup.?store.orValue('')), 'secret': '', 'keySecret': ''}].map(base, {
+        'store': base.store == '' ? (object.spec.?backup.?claim.hasValue() ? 'file:///backups' : 'none') : base.store,
+        'claim': string(object.spec.?backup.?claim.orValue('')),
+        'secret': string(object.spec.?backup.?secret.orValue(base.secret)),
+        'keySecret': string(object.spec.?backup.?keySecret.orValue(base.keySecret))})[0]
+    - name: previous
+      expression: >-
+        oldObject == null ? variables.disabled :
+        [oldObject.spec.?backup.?store.orValue('') == '' && !oldObject.spec.?backup.?claim.hasValue() ? variables.installation :
+        {'store': string(oldObject.spec.?backup.?store.orValue('')), 'secret': '', 'keySecret': ''}].map(base, {
+        'store': base.store == '' ? (oldObject.spec.?backup.?claim.hasValue() ? 'file:///backups' : 'none') : base.store,
+        'claim': string(oldObject.spec.?backup.?claim.orValue('')),
+        'secret': string(oldObject.spec.?backup.?secret.orValue(base.secret)),
+        'keySecret': string(oldObject.spec.?backup.?keySecret.orValue(base.keySecret))})[0]
+    # `from` cannot change, but it inherits from a repository that can.
+    - name: source
+      expression: >-
+        {'store': string(object.spec.?from.?store.orValue('none')).split('?')[0],
+        'claim': string(object.spec.?from.?claim.orValue(variables.repository.store == 'none' ? '' : variables.repository.claim)),
+        'secret': string(object.spec.?from.?secret.orValue(variables.repository.store == 'none' ? '' : variables.repository.secret)),
+        'keySecret': string(object.spec.?from.?keySecret.orValue(variables.repository.store == 'none' ? '' : variables.repository.keySecret)),
+        }
+    - name: changes
+      expression: oldObject == null || variables.repository != variables.previous
+    - name: usesDefaults
+      expression: >-
+        [variables.repository, variables.previous].all(one, one == variables.installation || one == variables.disabled) &&
+        ['claim', 'secret', 'keySecret'].all(field, variables.source[field] == variables.repository[field]) &&
+        (variables.source.store == 'none' || variables.source.store.startsWith(variables.root + request.namespace + '/'))
+    # A pod can mount any Secret and claim of its namespace.
+    - name: exempt
+      expression: >-
+        !variables.changes || variables.usesDefaults ||
+        authorizer.group('').resource('pods').namespace(request.namespace).check('create').allowed()
+    # The directories that this request chooses.
+    - name: written
+      expression: >-
+        variables.repository.store in ['none', variables.previous.store, variables.installation.store] ? '' :
+        variables.repository.store + (variables.repository.store.endsWith('/') ? '' : '/') + request.namespace + '/' + string(object.metadata.name)
+    - name: read
+      expression: "oldObject != null || variables.source.store == 'none' ? '' : variables.source.store"
+  validations:
+    - expression: >-
+        variables.exempt || variables.repository.secret == '' ||
+        authorizer.group('').resource('secrets').namespace(request.namespace).name(variables.repository.secret).check('get').allowed()
+      messageExpression: >-
+        'choosing a backup repository or source affects its Secrets, so you must be allowed to read them: ' + variables.repository.secret
+      reason: Forbidden
+    - expression: >-
+        variables.exempt || variables.repository.keySecret == '' ||
+        authorizer.group('').resource('secrets').namespace(request.namespace).name(variables.repository.keySecret).check('get').allowed()
+      messageExpression: >-
+        'choosing a backup repository or source affects its Secrets, so you must be allowed to read them: ' + variables.repository.keySecret
+      reason: Forbidden
+    - expression: >-
+        variables.exempt || variables.previous.secret == '' ||
+        authorizer.group('').resource('secrets').namespace(request.namespace).name(variables.previous.secret).check('get').allowed()
+      messageExpression: >-
+        'choosing a backup repository or source affects its Secrets, so you must be allowed to read them: ' + variables.previous.secret
+      reason: Forbidden
+    - expression: >-
+        variables.exempt || variables.previous.keySecret == '' ||
+        authorizer.group('').resource('secrets').namespace(request.namespace).name(variables.previous.keySecret).check('get').allowed()
+      messageExpression: >-
+        'choosing a backup repository or source affects its Secrets, so you must be allowed to read them: ' + variables.previous.keySecret
+      reason: Forbidden
+    - expression: >-
+        variables.exempt || variables.source.secret == '' ||
+        authorizer.group('').resource('secrets').namespace(request.namespace).name(variables.source.secret).check('get').allowed()
+      messageExpression: >-
+        'choosing a backup repository or source affects its Secrets, so you must be allowed to read them: ' + variables.source.secret
+      reason: Forbidden
+    - expression: >-
+        variables.exempt || variables.source.keySecret == '' ||
+        authorizer.group('').resource('secrets').namespace(request.namespace).name(variables.source.keySecret).check('get').allowed()
+      messageExpression: >-
+        'choosing a backup repository or source affects its Secrets, so you must be allowed to read them: ' + variables.source.keySecret
+      reason: Forbidden
+    # The claim could hold another application's data.
+    - expression: >-
+        variables.exempt || [variables.repository.claim, variables.source.claim].all(name, name == '' ||
+        authorizer.group('').resource('persistentvolumeclaims').namespace(request.namespace).name(name).check('update').allowed())
+      message: a Database mounts the PersistentVolumeClaims that it names, so you must be allowed to update them
+      reason: Forbidden
+    - expression: >-
+        variables.exempt || [variables.repository, variables.source].all(one, one.secret != '' ||
+        one.store in ['none', variables.installation.store] || one.store.startsWith('file://')) ||
+        authorizer.group('').resource('serviceaccounts').namespace(request.namespace).name(object.metadata.name).check('update').allowed() ||
+        authorizer.group('').resource('secrets').namespace(request.namespace).name(object.metadata.name + '-regent').check('get').allowed()
+      message: >-
+        a backup repository without a Secret is opened with the pods' cloud identity, so you must be allowed to update the
+        ServiceAccount with the Database's name, or to read the Secret NAME-regent
+      reason: Forbidden
+    # Directories are compared as text, so each may have only one spelling.
+    - expression: >-
+        [variables.written, variables.read].all(url, url == '' || url.startsWith('file://') ||
+        (url.matches('^(s3|gs|az)://[a-z0-9][-a-z0-9._]*(/[^/]+)*/?$') && !url.matches('/[.][.]?(/|$)')))
+      message: >-
+        a backup repository needs a canonical URL such as s3://bucket/path, with a lower-case bucket and no empty, . or .. segment
+    - expression: >-
+        !variables.written.startsWith(variables.root) ||
+        [variables.written.substring(size(variables.root)).split('/')[0]].all(owner, owner == request.namespace ||
+        (authorizer.group('regent.dev').resource('databases').namespace(owner).check('get').allowed() &&
+        authorizer.group('').resource('secrets').namespace(owner).check('get').allowed()))
+      message: >-
+        this directory of the default backup repository belongs to another namespace, so you must be allowed to read Databases and
+        Secrets there
+      reason: Forbidden
+    - expression: >-
+        !variables.read.startsWith(variables.root) ||
+        [variables.read.substring(size(variables.root)).split('/')[0]].all(owner, owner == request.namespace ||
+        (authorizer.group('regent.dev').resource('databases').namespace(owner).check('get').allowed() &&
+        authorizer.group('').resource('secrets').namespace(owner).check('get').allowed()))
+      message: >-
+        this directory of the default backup repository belongs to another namespace, so you must be allowed to read Databases and
+        Secrets there
+      reason: Forbidden
+---
 # Source: regent/templates/databases-pods.yaml
 # The pods of a Database are made with the rights of whoever sees to databases. So a person chooses of them what he could have done by
 # himself: all, if he may make pods in that namespace; else where they run.
@@ -2253,23 +2406,16 @@ spec:
       expression: "has(object.spec.pod) ? object.spec.pod : {}"
     - name: places
       expression: "['nodeSelector', 'tolerations', 'affinity', 'topologySpreadConstraints']"
-    # What was there before is not this person's.
-    - name: known
-      expression: >-
-        oldObject == null ? [dyn('')] : [dyn(''), oldObject.spec.?backup.?secret.orValue(''), oldObject.spec.?backup.?keySecret.orValue(''),
-        oldObject.spec.?from.?secret.orValue(''), oldObject.spec.?from.?keySecret.orValue('')]
-    - name: secrets
-      expression: >-
-        [object.spec.?backup.?secret.orValue(''), object.spec.?backup.?keySecret.orValue(''),
-        object.spec.?from.?secret.orValue(''), object.spec.?from.?keySecret.orValue('')]
+    - name: oldPod
+      expression: "oldObject != null && has(oldObject.spec.pod) ? oldObject.spec.pod : {}"
   validations:
+    # The old value counts too: it may name an encryption key or client authentication rules.
     - expression: >-
-        (oldObject != null && has(oldObject.spec.pod) && variables.pod == oldObject.spec.pod) ||
-        (variables.pod.all(part, part in ['metadata', 'spec']) &&
-        (!has(variables.pod.metadata) || variables.pod.metadata.all(part, part == 'annotations')) &&
-        (!has(variables.pod.metadata) || !has(variables.pod.metadata.annotations) ||
-        variables.pod.metadata.annotations.all(key, key == 'regent.dev/settings')) &&
-        (!has(variables.pod.spec) || variables.pod.spec.all(part, part in variables.places))) || variables.free
+        variables.pod == variables.oldPod || [variables.pod, variables.oldPod].all(pod,
+        pod.all(part, part in ['metadata', 'spec']) &&
+        (!has(pod.metadata) || pod.metadata.all(part, part == 'annotations')) &&
+        (!has(pod.metadata) || !has(pod.metadata.annotations) || pod.metadata.annotations.all(key, key == 'regent.dev/settings')) &&
+        (!has(pod.spec) || pod.spec.all(part, part in variables.places))) || variables.free
       message: >-
         what the pods of a database run is for those who may make pods in this namespace; everybody may say nodeSelector, tolerations,
         affinity and topologySpreadConstraints, and the annotation regent.dev/settings
@@ -2301,24 +2447,11 @@ spec:
         settings by which the server runs programs, or loads libraries that its image does not have, are for those who may make pods in
         this namespace
       reason: Forbidden
-    # Whoever writes into a store, or begins with what is in it, uses its keys.
-    - expression: >-
-        variables.secrets.all(name, name in variables.known ||
-        authorizer.group('').resource('secrets').namespace(request.namespace).name(name).check('get').allowed()) || variables.free
-      message: a Database uses the Secrets that it names, so you must be allowed to read them
-      reason: Forbidden
     - expression: >-
         !has(object.spec.notifications) || variables.free || object.spec.notifications.all(target,
         oldObject != null && has(oldObject.spec.notifications) && target in oldObject.spec.notifications) ||
         authorizer.group('').resource('secrets').namespace(request.namespace).check('get').allowed()
       message: a notification target is a Secret, so you must be allowed to read the namespace's Secrets to add one
-      reason: Forbidden
-    # The claim could hold another application's data.
-    - expression: >-
-        variables.free || [object.spec.?backup.?claim.orValue(''), object.spec.?from.?claim.orValue('')].all(name, name == '' ||
-        (oldObject != null && name in [oldObject.spec.?backup.?claim.orValue(''), oldObject.spec.?from.?claim.orValue('')]) ||
-        authorizer.group('').resource('persistentvolumeclaims').namespace(request.namespace).name(name).check('update').allowed())
-      message: a Database mounts the PersistentVolumeClaims that it names, so you must be allowed to update them
       reason: Forbidden
     - expression: >-
         !has(object.spec.serviceAccount) || (oldObject != null && object.spec.?serviceAccount == oldObject.spec.?serviceAccount) ||
@@ -2840,6 +2973,23 @@ spec:
         new.?sideEffects == old.?sideEffects && new.?reinvocationPolicy == old.?reinvocationPolicy))
       message: Regent's controller may write the CA of its webhook only
       reason: Forbidden
+---
+# Source: regent/templates/databases-backups.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: regent-databases-backups
+  labels:
+    app.kubernetes.io/name: regent
+    app.kubernetes.io/instance: regent
+    app.kubernetes.io/component: databases
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/part-of: regent
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: regent-0.2.0
+spec:
+  policyName: regent-databases-backups
+  validationActions: [Deny]
 ---
 # Source: regent/templates/databases-pods.yaml
 apiVersion: admissionregistration.k8s.io/v1
