@@ -16,6 +16,7 @@ mod backup_tuning;
 mod command;
 mod data;
 mod disposer;
+mod escape;
 mod expansion;
 mod facts;
 pub mod images;
@@ -50,6 +51,7 @@ pub(crate) use assigned::stand_in;
 pub(crate) use backup::{FROM_VOLUME, SCRATCH, SNAPSHOT, VOLUME as REPOSITORY_VOLUME, deadline};
 pub use data::DataVolume;
 pub(crate) use disposer::disposer;
+pub(crate) use escape::escape_added;
 pub use facts::{Account, Facts, Subject};
 pub use images::{KNOWN, KnownImage};
 pub use notifications::{NotificationFormat, NotificationTarget};
@@ -98,6 +100,7 @@ pub fn inject(pod: &Value, known: &[KnownImage], options: &Options) -> Result<In
     } else {
         write_member(&mut changed, subject, known, options)?
     };
+    escape_added(&mut changed["spec"], &pod["spec"]);
     if options.assigns_users {
         assigned::leave(&mut changed["spec"]);
     }

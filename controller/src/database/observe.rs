@@ -82,12 +82,13 @@ impl<'a> Looker<'a> {
             theirs.map(|(kind, found)| format!("{kind} {}", found.name.as_deref().unwrap_or_default())).collect();
         let has = set.as_ref().map_or(0, |set| Set::of(set).members);
         let in_the_way = self.foreign_claims(name, has..self.database.spec.members).await?;
-        let taken = if taken.is_empty() && set.is_none() { in_the_way.clone() } else { taken };
+        let of_it = ListParams::default().labels(&format!("{}={name}", names::CLUSTER));
+        let mut pods = self.list::<Pod>(&of_it).await?;
+        let taken =
+            if taken.is_empty() && set.is_none() { [in_the_way.clone(), foreign_pods(name, &pods)].concat() } else { taken };
         if !taken.is_empty() {
             return Ok((ObservedState { taken, ..ObservedState::default() }, Reach::nobody(self.agent_port)));
         }
-        let of_it = ListParams::default().labels(&format!("{}={name}", names::CLUSTER));
-        let mut pods = self.list::<Pod>(&of_it).await?;
         let mut claims = self.list::<PersistentVolumeClaim>(&of_it).await?;
         claims.retain(|claim| !names::is_witness(claim.labels()));
         let begun = from_snapshot::begun(self.database, &claims);
@@ -315,6 +316,14 @@ impl<'a> Looker<'a> {
         let api: Api<K> = Api::namespaced(self.client.clone(), &self.namespace);
         Ok(call(format!("list {} of {}", K::plural(&()), self.namespace), api.list(of_it)).await?.items)
     }
+}
+
+/// Members of another StatefulSet whose cluster has this name. A Database would share its Secret and command its agents.
+fn foreign_pods(name: &str, pods: &[Pod]) -> Vec<String> {
+    let own = [name.to_owned(), names::witness_set(name)];
+    let is_foreign =
+        |pod: &&Pod| pod.owner_references().iter().any(|owner| owner.kind == "StatefulSet" && !own.contains(&owner.name));
+    pods.iter().filter(is_foreign).map(|pod| format!("Pod {}", pod.name_any())).collect()
 }
 
 fn text(secret: &Secret, key: &str) -> Option<String> {

@@ -337,7 +337,7 @@ fn env(facts: &Facts, options: &Options, pod: &PodContext) -> Vec<Value> {
 
 /// Literal values, then the `given` entries, then the pod's own fields.
 pub(super) fn environment(set: Vec<(&str, String)>, given: &[Value]) -> Vec<Value> {
-    let mut env: Vec<Value> = set.into_iter().map(|(name, value)| json!({ "name": name, "value": literal(&value) })).collect();
+    let mut env: Vec<Value> = set.into_iter().map(|(name, value)| json!({ "name": name, "value": value })).collect();
     env.extend_from_slice(given);
     let fields = [
         ("POD_NAME", "metadata.name"),
@@ -351,11 +351,6 @@ pub(super) fn environment(set: Vec<(&str, String)>, given: &[Value]) -> Vec<Valu
         env.push(json!({ "name": name, "valueFrom": { "fieldRef": { "apiVersion": "v1", "fieldPath": path } } }));
     }
     env
-}
-
-/// The kubelet replaces `$(NAME)` in values; `$$` stands for one `$`.
-fn literal(value: &str) -> String {
-    value.replace("$(", "$$(")
 }
 
 /// Beside it, on the same volume, lie copies in the making.

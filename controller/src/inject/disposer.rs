@@ -5,9 +5,9 @@ use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
 use super::agent::INSTALL;
-use super::backup;
-use super::sidecars::{ARCHIVE, Opened, literal};
+use super::sidecars::{ARCHIVE, Opened};
 use super::trial::PLACE;
+use super::{backup, escape_added};
 
 /// The repository's URL and the pod spec, which still lacks the deadline. `None` if `member` takes no backups.
 pub(crate) fn disposer(member: &Pod, cluster: &str, cluster_id: &str) -> Option<(String, Value)> {
@@ -20,7 +20,6 @@ pub(crate) fn disposer(member: &Pod, cluster: &str, cluster_id: &str) -> Option<
     let url = format!("{}/{}", repository.url.trim_end_matches('/'), member.namespace()?);
     let mut command = vec!["/regent", "dispose", "--store", &url, "--cluster", cluster, "--cluster-id", cluster_id];
     command.extend(options.iter().flat_map(|options| ["--store-options", options]));
-    let command: Vec<String> = command.into_iter().map(literal).collect();
     let mut pod = json!({
         "restartPolicy": "Never",
         "automountServiceAccountToken": false,
@@ -40,5 +39,6 @@ pub(crate) fn disposer(member: &Pod, cluster: &str, cluster_id: &str) -> Option<
     for field in PLACE.iter().filter(|field| !spec[**field].is_null()) {
         pod[*field] = spec[*field].clone();
     }
+    escape_added(&mut pod, &Value::Null);
     Some((url, pod))
 }

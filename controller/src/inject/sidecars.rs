@@ -14,7 +14,8 @@ use serde_json::{Map, Value, json};
 use super::adoption::Adoption;
 use super::backup::{self, BackupPolicy, BackupRepository, Origin};
 use super::facts::Facts;
-use super::{agent, move_in, older, resources, trial};
+use super::variables::{OWNER_PASSWORD, READER_PASSWORD};
+use super::{agent, move_in, notifications, older, resources, trial};
 
 /// Stores the log, and makes backups.
 pub(crate) const ARCHIVE: &str = "regent-archive";
@@ -144,7 +145,6 @@ fn restore(spec: &mut Value, facts: &Facts, origin: &Origin) {
     command.extend(opened.options.iter().flat_map(|options| ["--store-options", options]));
     command.extend(opened.key.iter().flat_map(|key| ["--key", key]));
     command.extend(origin.wish.iter().map(String::as_str));
-    let command: Vec<String> = command.into_iter().map(literal).collect();
     let made = beside(spec, facts, RESTORE, &json!(command));
     insert(spec, with_the_servers_memory(made, spec, facts), opened);
     if let Some(id) = &origin.snapshot {
@@ -159,7 +159,7 @@ fn beside(spec: &Value, facts: &Facts, name: &str, command: &Value) -> Value {
     let mut made: Map<String, Value> = fields.map(|field| ((*field).to_owned(), database[*field].clone())).collect();
     made.insert("name".to_owned(), json!(name));
     made.insert("command".to_owned(), command.clone());
-    made.insert("env".to_owned(), json!(both(&agent["env"], &database["env"], "name")));
+    made.insert("env".to_owned(), environment(agent, database));
     let mounts = both(&database["volumeMounts"], &agent["volumeMounts"], "mountPath");
     made.insert("volumeMounts".to_owned(), mounts.into_iter().filter_map(|mount| seen(mount, name == ARCHIVE)).collect());
     made.insert("terminationMessagePolicy".to_owned(), json!("FallbackToLogsOnError"));
@@ -169,10 +169,19 @@ fn beside(spec: &Value, facts: &Facts, name: &str, command: &Value) -> Value {
     made
 }
 
+/// The variables of the agent and the database, without those that only the agent uses. The passwords of the application and the
+/// superuser stay, because a restore sets them in the restored data.
+pub(super) fn environment(agent: &Value, database: &Value) -> Value {
+    let is_needed = |entry: &Value| {
+        let name = entry["name"].as_str().unwrap_or_default().trim_end_matches("_FILE");
+        ![OWNER_PASSWORD, READER_PASSWORD, pod_env::NOTIFICATIONS].contains(&name)
+    };
+    both(&agent["env"], &database["env"], "name").into_iter().filter(is_needed).collect()
+}
+
 /// What becomes of a mount of the database's or the agent's there. `runs_on`: in the container that does not end before the agent starts.
 pub(super) fn seen(mut mount: Value, runs_on: bool) -> Option<Value> {
-    // Nor who may administer the server that the cluster moves in from.
-    if mount["name"] == agent::DOOR || mount["name"] == move_in::VOLUME {
+    if [agent::DOOR, move_in::VOLUME, notifications::VOLUME].iter().any(|only_agent| mount["name"] == *only_agent) {
         return None;
     }
     if mount["mountPath"] == agent::TOKEN_DIR {
@@ -210,7 +219,7 @@ fn agent_of(spec: &Value) -> &Value {
 
 pub(super) fn set(container: &mut Value, name: &str, value: &str) {
     if let Some(env) = container["env"].as_array_mut() {
-        env.push(json!({ "name": name, "value": literal(value) }));
+        env.push(json!({ "name": name, "value": value }));
     }
 }
 
@@ -239,11 +248,6 @@ fn insert(spec: &mut Value, mut container: Value, opened: Opened) {
     if let Some(volumes) = spec["volumes"].as_array_mut() {
         volumes.extend(opened.volumes);
     }
-}
-
-/// The kubelet replaces `$(NAME)`; `$$` stands for one `$`.
-pub(super) fn literal(value: &str) -> String {
-    value.replace("$(", "$$(")
 }
 
 // === impl Opened ===

@@ -1,5 +1,7 @@
 //! Builds the first pod of a StatefulSet as Kubernetes would, so that a refusal is known before a running pod is stopped.
 
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use crate::names;
@@ -9,6 +11,10 @@ use crate::names;
 pub fn first_pod(set: &Value) -> Value {
     let name = set["metadata"]["name"].as_str().unwrap_or("set");
     let mut pod = set["spec"]["template"].clone();
+    if Option::<PodTemplateSpec>::deserialize(&pod).is_err() {
+        // Writing into it could panic. Injection refuses it as unreadable.
+        return pod;
+    }
     pod["apiVersion"] = json!("v1");
     pod["kind"] = json!("Pod");
     pod["metadata"]["name"] = json!(format!("{name}-0"));

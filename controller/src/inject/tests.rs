@@ -15,6 +15,7 @@ mod resources;
 mod reviews;
 mod rules;
 mod shapes;
+mod tenant_text;
 mod users;
 
 fn options() -> Options {

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use super::agent::{AGENT, BIN, FOLDER, HOME, INSTALL, SECRET, STATE};
 use super::facts::Facts;
-use super::older;
-use super::sidecars::{PASSWORDS, REGENT, SAME, SOCKET, both, instead, passwords, seen, set};
+use super::sidecars::{PASSWORDS, REGENT, SAME, SOCKET, both, environment, instead, passwords, seen, set};
+use super::{escape_added, older};
 use crate::names;
 
 /// Puts the agent's folder of the other cluster aside.
@@ -43,7 +43,7 @@ pub(crate) fn trial(live: &Pod, id: &str, claim: &Value) -> Result<Value, String
     let mut container = json!({
         "name": "regent-check",
         "command": [REGENT, "volume", "--kubernetes", id],
-        "env": both(&json!([{ "name": "POD_NAME", "value": name }]), &json!(both(&agent["env"], &database["env"], "name")), "name"),
+        "env": both(&json!([{ "name": "POD_NAME", "value": name }]), &environment(&agent, &database), "name"),
         "volumeMounts": mounts.into_iter().filter_map(|mount| seen(mount, true)).filter(is_there).collect::<Vec<_>>(),
         "resources": { "requests": { "cpu": "50m", "memory": "128Mi" }, "limits": { "cpu": "1", "memory": "1Gi" } },
         "terminationMessagePolicy": "FallbackToLogsOnError",
@@ -66,6 +66,7 @@ pub(crate) fn trial(live: &Pod, id: &str, claim: &Value) -> Result<Value, String
     for field in PLACE.iter().filter(|field| !spec[**field].is_null()) {
         pod[*field] = spec[*field].clone();
     }
+    escape_added(&mut pod, &spec);
     // The names of the database's user are among them; others may be for that pod's network alone.
     let own = live.metadata.annotations.iter().flatten().filter(|(key, _)| key.starts_with("regent.dev/"));
     let mut annotations: BTreeMap<&str, &str> = own.map(|(key, value)| (key.as_str(), value.as_str())).collect();

@@ -4,7 +4,11 @@ use k8s_openapi::api::core::v1::{Container, EnvFromSource, VolumeMount};
 use regent_core::pod_env;
 use serde_json::{Value, json};
 
+use super::escape::unescape;
 use super::images::Variables;
+
+pub(super) const OWNER_PASSWORD: &str = "REGENT_APP_OWNER_PASSWORD";
+pub(super) const READER_PASSWORD: &str = "REGENT_APP_READER_PASSWORD";
 
 /// What the agent is given of the user's variables.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -62,9 +66,9 @@ pub(crate) fn given(container: &Container, variables: &Variables) -> InheritedVa
         (pod_env::INITDB_ARGS, variables.initdb_args),
         // Of no image's: accounts beside the application's.
         (pod_env::APP_OWNER, &[pod_env::APP_OWNER]),
-        ("REGENT_APP_OWNER_PASSWORD", &["REGENT_APP_OWNER_PASSWORD"]),
+        (OWNER_PASSWORD, &[OWNER_PASSWORD]),
         (pod_env::APP_READER, &[pod_env::APP_READER]),
-        ("REGENT_APP_READER_PASSWORD", &["REGENT_APP_READER_PASSWORD"]),
+        (READER_PASSWORD, &[READER_PASSWORD]),
     ];
     for (ours, theirs) in wanted {
         given.take(container, ours, theirs);
@@ -114,6 +118,9 @@ impl InheritedVariables {
             self.warnings.push(format!("{theirs} refers to other variables and is ignored: set a literal value"));
             return;
         }
+        if let Some(Value::String(value)) = entry.get_mut("value") {
+            *value = unescape(value);
+        }
         entry["name"] = json!(ours);
         self.env.push(entry);
     }
@@ -125,7 +132,7 @@ impl InheritedVariables {
             self.warnings.push(format!("the file in {theirs}_FILE is not on a volume, so it is ignored"));
             return;
         };
-        self.env.push(json!({ "name": format!("{ours}_FILE"), "value": path }));
+        self.env.push(json!({ "name": format!("{ours}_FILE"), "value": unescape(path) }));
         self.mount(mount);
     }
 

@@ -1,7 +1,7 @@
 //! One object gives a database: the kind's rules, and what is made of it.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret, Service, ServiceAccount};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::ResourceExt;
 use kube::api::{Api, DynamicObject, Patch, PatchParams, PostParams};
@@ -237,4 +237,18 @@ fn the_chart_has_the_kinds_of_this_program() {
     }
     let found = std::fs::read_to_string(path).unwrap();
     assert_eq!(found, wanted, "write it anew by REGENT_UPDATE_KINDS=1, and look at the difference");
+}
+
+/// It would mount that cluster's Secret, and its requests would go to that cluster's agents.
+#[tokio::test]
+async fn a_database_does_not_take_the_cluster_name_of_another_stateful_set() {
+    let Some(world) = world_with_kind().await else { return };
+    let theirs = world.make_set(super::support::set("theirs")).await;
+    world.make_pod(&theirs, "theirs-0", "127.0.0.1").await;
+    let label = Patch::Merge(json!({ "metadata": { "labels": { "regent.dev/cluster": "shop" } } }));
+    world.api::<Pod>().patch("theirs-0", &PatchParams::default(), &label).await.unwrap();
+    see_to(&world.client, &make(&world, "shop", json!({ "engine": "mysql" })).await.unwrap(), NO_AGENT).await.unwrap();
+    assert!(world.api::<StatefulSet>().get_opt("shop").await.unwrap().is_none());
+    let message = world.api::<Database>().get("shop").await.unwrap().status.unwrap().says;
+    assert!(message.contains("Pod theirs-0"), "{message}");
 }

@@ -15,6 +15,7 @@ use super::{Backup, BackupState, Method};
 use crate::database::kind::Database;
 use crate::database::plan::Step;
 use crate::database::readiness;
+use crate::names::is_dns_label;
 
 const ANNOTATION: &str = "regent.dev/identity";
 
@@ -32,7 +33,8 @@ struct Identity {
 
 fn recorded(backup: &Backup) -> Option<Identity> {
     let identity: Identity = serde_json::from_str(backup.annotations().get(ANNOTATION)?).ok()?;
-    (identity.name == backup.name_any()).then_some(identity)
+    // Editors can write the annotation, and the UID becomes part of a restore's source and command line.
+    (identity.name == backup.name_any() && is_dns_label(&identity.uid)).then_some(identity)
 }
 
 /// The UID that the object had when the backup was taken.
@@ -138,5 +140,15 @@ mod tests {
         backup.metadata.name = Some("today".to_owned());
         assert_eq!(reconcile(&database("old"), &mut backup), []);
         assert_eq!(backup.id(), None);
+    }
+
+    #[test]
+    fn a_forged_identity_cannot_name_a_repository_or_an_option() {
+        for forged in ["first+s3://all/regent/other/shop", "--help"] {
+            let mut backup = restored("snapshot");
+            let annotation = backup.annotations()[ANNOTATION].replace("first", forged);
+            backup.annotations_mut().insert(ANNOTATION.to_owned(), annotation);
+            assert_eq!(first_uid(&backup), "second");
+        }
     }
 }

@@ -13,6 +13,7 @@ use crate::database::connection::print;
 use crate::database::kind::Database;
 use crate::database::plan;
 use crate::database::template::{self, MADE_OF, MAKER};
+use crate::inject::escape_added;
 use crate::names;
 
 const STATUS_PORT: u16 = 8009;
@@ -49,13 +50,14 @@ pub(super) fn budget(database: &Database) -> Object {
 }
 
 pub(super) fn deployment(database: &Database, proxy: &ProxySpec, image: &str, is_ipv6: bool) -> Object {
-    let container = container(database, proxy, image, is_ipv6);
+    let mut pod = pod(database, proxy, &container(database, proxy, image, is_ipv6));
+    escape_added(&mut pod, &Value::Null);
     let spec = json!({
         "replicas": if database.spec.running { proxy.replicas } else { 0 },
         "revisionHistoryLimit": 3,
         "strategy": { "type": "RollingUpdate", "rollingUpdate": { "maxUnavailable": 0, "maxSurge": 1 } },
         "selector": selector(database),
-        "template": { "metadata": { "labels": labels(database) }, "spec": pod(database, proxy, &container) },
+        "template": { "metadata": { "labels": labels(database) }, "spec": pod },
     });
     object(database, Kind::Deployment, &spec)
 }
