@@ -101,9 +101,9 @@ impl Console {
             let (flow, _) = seal.open(Purpose::Flow, text("flow"), now_ms)?;
             self.oidc()?.finish(&flow, text("code"), text("state")).await?
         } else if body["renewal"].is_string() {
-            let refresh_token: String;
-            (refresh_token, ends_ms) = seal.open(Purpose::Renewal, text("renewal"), now_ms)?;
-            self.oidc()?.refresh(refresh_token).await?
+            let renewal;
+            (renewal, ends_ms) = seal.open(Purpose::Renewal, text("renewal"), now_ms)?;
+            self.oidc()?.refresh(renewal).await?
         } else {
             oidc::Login { token: text("token").to_owned(), ..oidc::Login::default() }
         };
@@ -116,8 +116,8 @@ impl Console {
         })?;
         tracing::info!(user = name, renewal = body["renewal"].is_string(), "Console login");
         let mut reply = json!({ "name": name, "session": seal.close(Purpose::Session, &login.token, ends_ms) });
-        if let Some(refresh_token) = login.refresh_token {
-            reply["renewal"] = json!(seal.close(Purpose::Renewal, &refresh_token, ends_ms));
+        if let Some(renewal) = login.renewal {
+            reply["renewal"] = json!(seal.close(Purpose::Renewal, &renewal, ends_ms));
             reply["renew_in_ms"] = json!(login.lifetime_s.saturating_mul(1000).clamp(2000, SESSION_MS) / 2);
         }
         Ok(reply)
@@ -139,7 +139,7 @@ impl Console {
 
     async fn seal(&self) -> Result<Seal, Problem> {
         let key = tokio::fs::read(&self.key_file).await.map_err(|error| {
-            Problem::new(StatusCode::SERVICE_UNAVAILABLE, &format!("cannot read the TLS key: {error}"), "check the pod's Secret")
+            Problem::logged(StatusCode::SERVICE_UNAVAILABLE, "cannot read the TLS key", error, "check the pod's Secret")
         })?;
         Ok(Seal::derive(&key))
     }

@@ -1,5 +1,7 @@
 //! RFC 9457 error responses with a remedy.
 
+use std::fmt::Display;
+
 use hyper::StatusCode;
 use hyper::header::{HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use serde_json::json;
@@ -22,6 +24,12 @@ pub(crate) struct Problem {
 impl Problem {
     pub(crate) fn new(status: StatusCode, detail: &str, remedy: &'static str) -> Self {
         Self { status, detail: detail.to_owned(), remedy, allows: None }
+    }
+
+    /// For a caller who may not be authenticated: `cause` goes only to the log.
+    pub(crate) fn logged(status: StatusCode, detail: &'static str, cause: impl Display, remedy: &'static str) -> Self {
+        tracing::warn!(cause = cause.to_string(), "{detail}");
+        Self::new(status, &format!("{detail}: see the log of the Database API"), remedy)
     }
 
     pub(crate) fn not_found() -> Self {

@@ -48,10 +48,24 @@ pub(super) struct Flow {
     verifier: String,
 }
 
+/// What renews a login.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Renewal {
+    refresh_token: String,
+    subject: String,
+}
+
+/// What an ID token must belong to.
+#[derive(Clone, Copy)]
+enum Expected<'a> {
+    Nonce(&'a str),
+    Subject(&'a str),
+}
+
 #[derive(Default)]
 pub(super) struct Login {
     pub(super) token: String,
-    pub(super) refresh_token: Option<String>,
+    pub(super) renewal: Option<Renewal>,
     pub(super) lifetime_s: u64,
 }
 
@@ -83,29 +97,42 @@ impl Oidc {
             ("redirect_uri", &self.redirect_url),
             ("code_verifier", &flow.verifier),
         ];
-        self.check(&self.exchange(&grant).await?, Some(&flow.nonce))
+        self.check(&self.exchange(&grant).await?, Expected::Nonce(&flow.nonce))
     }
 
-    pub(super) async fn refresh(&self, refresh_token: String) -> Result<Login, Problem> {
-        let reply = self.exchange(&[("grant_type", "refresh_token"), ("refresh_token", &refresh_token)]).await?;
-        let mut login = self.check(&reply, None)?;
+    pub(super) async fn refresh(&self, renewal: Renewal) -> Result<Login, Problem> {
+        let reply = self.exchange(&[("grant_type", "refresh_token"), ("refresh_token", &renewal.refresh_token)]).await?;
+        let mut login = self.check(&reply, Expected::Subject(&renewal.subject))?;
         // Not every provider rotates it.
-        login.refresh_token.get_or_insert(refresh_token);
+        login.renewal.get_or_insert(renewal);
         Ok(login)
     }
 
-    fn check(&self, reply: &Value, nonce: Option<&str>) -> Result<Login, Problem> {
+    /// OpenID Connect Core, sections 3.1.3.7 and 12.2.
+    fn check(&self, reply: &Value, expected: Expected<'_>) -> Result<Login, Problem> {
         let token = reply["id_token"].as_str().ok_or_else(|| refused("the identity provider sent no ID token"))?;
         let payload = token.split('.').nth(1).and_then(|payload| URL_SAFE_NO_PAD.decode(payload).ok());
         let claims: Value = serde_json::from_slice(&payload.unwrap_or_default()).unwrap_or_default();
-        let mut audiences = claims["aud"].as_array().into_iter().flatten().chain([&claims["aud"]]);
-        let is_ours = claims["iss"] == self.issuer && audiences.any(|audience| *audience == self.client_id);
-        if !is_ours || nonce.is_some_and(|nonce| claims["nonce"] != nonce) {
-            return Err(refused("the ID token has another issuer, audience or nonce"));
+        let subject = claims["sub"].as_str().ok_or_else(|| refused("the ID token has no subject"))?;
+        if claims["iss"] != self.issuer || !self.is_audience(&claims) {
+            return Err(refused("the ID token has another issuer, audience or authorized party"));
+        }
+        match expected {
+            Expected::Nonce(nonce) if claims["nonce"] != nonce => return Err(refused("the ID token has another nonce")),
+            Expected::Subject(first) if subject != first => return Err(refused("the renewed ID token is for another user")),
+            Expected::Nonce(_) | Expected::Subject(_) => {}
         }
         let [issued, expires] = ["iat", "exp"].map(|name| claims[name].as_u64().unwrap_or(0));
-        let refresh_token = reply["refresh_token"].as_str().map(str::to_owned);
-        Ok(Login { token: token.to_owned(), refresh_token, lifetime_s: expires.saturating_sub(issued) })
+        let renewal =
+            reply["refresh_token"].as_str().map(|token| Renewal { refresh_token: token.to_owned(), subject: subject.to_owned() });
+        Ok(Login { token: token.to_owned(), renewal, lifetime_s: expires.saturating_sub(issued) })
+    }
+
+    /// Providers can add audiences, such as the API server. Such a token must say that it was issued to this client.
+    fn is_audience(&self, claims: &Value) -> bool {
+        let audiences = claims["aud"].as_array().map_or_else(|| std::slice::from_ref(&claims["aud"]), Vec::as_slice);
+        let is_party = claims.get("azp").map_or(audiences.len() == 1, |party| *party == self.client_id);
+        is_party && audiences.iter().any(|audience| *audience == self.client_id)
     }
 
     async fn exchange(&self, grant: &[(&str, &str)]) -> Result<Value, Problem> {
@@ -166,7 +193,9 @@ async fn fetch(request: RequestBuilder) -> Result<Value, Problem> {
     let error = body["error_description"].as_str().or_else(|| body["error"].as_str());
     match (status.as_u16(), error) {
         (200, _) => Ok(body),
-        (400 | 401 | 403, Some(error)) => Err(refused(&format!("the identity provider refuses the login: {error}"))),
+        (400 | 401 | 403, Some(error)) => {
+            Err(Problem::logged(StatusCode::UNAUTHORIZED, "the identity provider refuses the login", error, "log in again"))
+        }
         _ => Err(unavailable(format!("it answered {status}"))),
     }
 }
@@ -177,7 +206,7 @@ fn refused(why: &str) -> Problem {
 
 fn unavailable(why: impl Display) -> Problem {
     let remedy = "log in with a token, and check the provider and the chart's console.oidc";
-    Problem::new(StatusCode::BAD_GATEWAY, &format!("cannot use the identity provider: {why}"), remedy)
+    Problem::logged(StatusCode::BAD_GATEWAY, "cannot use the identity provider", why, remedy)
 }
 
 #[cfg(test)]
@@ -186,21 +215,42 @@ mod tests {
 
     use super::*;
 
+    fn check(changes: &Value, expected: Expected<'_>) -> Result<Login, Problem> {
+        let [issuer, client_id, redirect_url, scopes] = ["https://id", "regent", "", ""].map(str::to_owned);
+        let mut claims = json!({ "iss": "https://id", "aud": "regent", "sub": "ada", "nonce": "n" });
+        json_patch::merge(&mut claims, changes);
+        let token = format!("header.{}.signature", URL_SAFE_NO_PAD.encode(claims.to_string()));
+        let oidc = Oidc { issuer, client_id, redirect_url, scopes, directory: None };
+        oidc.check(&json!({ "id_token": token, "refresh_token": "r" }), expected)
+    }
+
     #[test]
     fn an_id_token_must_be_for_this_client_and_login() {
-        let [issuer, client_id, redirect_url, scopes] = ["https://id", "regent", "", ""].map(str::to_owned);
-        let oidc = Oidc { issuer, client_id, redirect_url, scopes, directory: None };
-        for (claim, value, is_valid) in [
-            ("aud", json!("regent"), true),
-            ("aud", json!(["other", "regent"]), true),
-            ("aud", json!("other"), false),
-            ("iss", json!("https://id/"), false),
-            ("nonce", json!(null), false),
+        for (changes, is_valid) in [
+            (json!({}), true),
+            (json!({ "aud": ["regent"] }), true),
+            (json!({ "aud": ["other", "regent"], "azp": "regent" }), true),
+            (json!({ "aud": ["other", "regent"] }), false),
+            (json!({ "aud": "other", "azp": "regent" }), false),
+            (json!({ "aud": "other" }), false),
+            (json!({ "azp": "other" }), false),
+            (json!({ "iss": "https://id/" }), false),
+            (json!({ "nonce": null }), false),
+            (json!({ "sub": null }), false),
         ] {
-            let mut claims = json!({ "iss": "https://id", "aud": "regent", "nonce": "n" });
-            claims[claim] = value;
-            let reply = json!({ "id_token": format!("header.{}.signature", URL_SAFE_NO_PAD.encode(claims.to_string())) });
-            assert_eq!(oidc.check(&reply, Some("n")).is_ok(), is_valid, "{claims}");
+            assert_eq!(check(&changes, Expected::Nonce("n")).is_ok(), is_valid, "{changes}");
         }
+    }
+
+    #[test]
+    fn a_renewal_cannot_change_the_user() {
+        let renewal = check(&json!({}), Expected::Nonce("n")).unwrap().renewal.unwrap();
+        let renews = |user: &str| check(&json!({ "sub": user, "nonce": null }), Expected::Subject(&renewal.subject)).is_ok();
+        assert!(renews("ada") && !renews("bob"));
+    }
+
+    #[test]
+    fn the_providers_text_is_not_in_the_reply() {
+        assert_eq!(unavailable("one cause"), unavailable("another"));
     }
 }

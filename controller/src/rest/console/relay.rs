@@ -39,13 +39,13 @@ impl Relay {
         // Of two parameters with one name, the last counts.
         let path = format!("{}?{query}&{CLIENT_ADDRESS}={}", head.uri.path(), client.unwrap_or_default());
         let connection = self.connect().await.map_err(|why| {
-            let detail = format!("cannot reach the console's gateway: {why}");
-            Problem::new(StatusCode::SERVICE_UNAVAILABLE, &detail, "check the gateway's pods in Regent's namespace")
+            let detail = "cannot reach the console's gateway";
+            Problem::logged(StatusCode::SERVICE_UNAVAILABLE, detail, why, "check the gateway's pods in Regent's namespace")
         })?;
         let request = regent_client::Request { method: head.method.clone(), path: &path, token, body: Some(&body) };
         let answer = connection.send(&self.address, request).await.map_err(|error| {
-            let detail = format!("the console's gateway sent no complete reply: {error}");
-            Problem::new(StatusCode::GATEWAY_TIMEOUT, &detail, "check whether the request took effect, then retry")
+            let detail = "the console's gateway sent no complete reply";
+            Problem::logged(StatusCode::GATEWAY_TIMEOUT, detail, error, "check whether the request took effect, then retry")
         })?;
         let is_csv = answer.status.is_success() && route::query(query).get("csv").is_some_and(|csv| csv == "true");
         Ok(reply(answer.status, if is_csv { "text/csv; charset=utf-8" } else { "application/json" }, answer.body))
