@@ -19,7 +19,8 @@ CRATES = [
     "regent",
 ]
 # These run away from the database, and use nothing else.
-CLIENTS = dict.fromkeys(("ctl", "controller"), ("access", "client", "certs", "console", "core", "journal", "proxyapi", "sys"))
+COMMON = ["access", "client", "certs", "console", "core", "journal", "proxyapi", "sys"]
+CLIENTS = {"ctl": COMMON, "controller": [*COMMON, "connlimit"]}
 # The modules of `dataops`, by the same rule.
 FEATURES = [
     "server_user",

@@ -1,6 +1,8 @@
 //! A small HTTP server, plain or TLS: bounded connections, deadlines, a graceful stop.
 //!
-//! No period: it waits for connections. At the limit of connections it accepts no more until one ends.
+//! A full port evicts an idle or slow connection for each new one, so a flood cannot lock out the kubelet or the API server.
+
+mod slots;
 
 use std::convert::Infallible;
 use std::io;
@@ -17,9 +19,9 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
+use slots::{Client, Slots};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -34,8 +36,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a stop waits for requests under way.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Most connections at a time.
-const CONNECTIONS_MAX: usize = 512;
+/// Limit of a request's headers. With hyper's default, a full port could buffer more than the pod's memory limit.
+const BUFFER_MAX: usize = 64 << 10;
 
 /// No connection lives longer: whoever does not read its answer holds a place no longer than this.
 const LIFE: Duration = Duration::from_secs(3600);
@@ -97,30 +99,34 @@ impl Port {
     /// Answers until `stop`, then lets requests under way end within 5 s.
     pub async fn serve(self, tls: Option<Arc<rustls::ServerConfig>>, service: Arc<dyn Service>, stop: CancellationToken) {
         let graceful = GracefulShutdown::new();
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let slots = Slots::new();
         let acceptor = tls.map(TlsAcceptor::from);
         loop {
-            let next = async {
-                let place = Arc::clone(&places).acquire_owned().await.expect("the semaphore is never closed");
-                (self.listener.accept().await, place)
-            };
-            let (accepted, place) = tokio::select! {
+            let accepted = tokio::select! {
                 () = stop.cancelled() => break,
-                next = next => next,
+                accepted = self.listener.accept() => accepted,
             };
-            let stream = match accepted {
-                Ok((stream, _)) => stream,
+            let (stream, address) = match accepted {
+                Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "accept failed");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
+            let Some(client) = slots.admit(address.ip().to_canonical()) else { continue };
+            let is_full = client.slot.crowded;
             let (service, acceptor, watcher) = (Arc::clone(&service), acceptor.clone(), graceful.watcher());
             tokio::spawn(async move {
-                connection(stream, acceptor, service, watcher).await;
-                drop(place);
+                tokio::select! {
+                    () = client.slot.sent_away() => tracing::debug!(%address, "connection evicted"),
+                    () = connection(stream, Arc::clone(&client), acceptor, service, watcher) => {}
+                }
             });
+            if is_full {
+                // Lets the evicted connection close, and earlier ones start their requests.
+                tokio::task::yield_now().await;
+            }
         }
         drop(self.listener);
         if timeout(STOP_TIMEOUT, graceful.shutdown()).await.is_err() {
@@ -129,10 +135,15 @@ impl Port {
     }
 }
 
-async fn connection(stream: TcpStream, acceptor: Option<TlsAcceptor>, service: Arc<dyn Service>, watcher: Watcher) {
+async fn connection(
+    stream: TcpStream,
+    client: Arc<Client>,
+    acceptor: Option<TlsAcceptor>,
+    service: Arc<dyn Service>,
+    watcher: Watcher,
+) {
     // Answers are small; a failure of this option only costs time.
     let _ = stream.set_nodelay(true);
-    let Ok(client) = stream.peer_addr().map(|address| address.ip().to_canonical()) else { return };
     let Some(acceptor) = acceptor else {
         return serve(stream, client, service, watcher).await;
     };
@@ -143,20 +154,27 @@ async fn connection(stream: TcpStream, acceptor: Option<TlsAcceptor>, service: A
     }
 }
 
-async fn serve<S>(stream: S, client: IpAddr, service: Arc<dyn Service>, watcher: Watcher)
+async fn serve<S>(stream: S, client: Arc<Client>, service: Arc<dyn Service>, watcher: Watcher)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(client);
-        let service = Arc::clone(&service);
+        request.extensions_mut().insert(client.address);
+        let (service, protection) = (Arc::clone(&service), client.begin_request());
         async move {
             let late = || reply(StatusCode::GATEWAY_TIMEOUT, "text/plain", "timed out");
-            Ok::<_, Infallible>(timeout(service.timeout(), service.answer(request)).await.unwrap_or_else(|_| late()))
+            let answer = timeout(service.timeout(), service.answer(request)).await.unwrap_or_else(|_| late());
+            // The body owns the protection, so that it lasts until a stream ends.
+            let hold = move |never| {
+                let _held = &protection;
+                never
+            };
+            Ok::<_, Infallible>(answer.map(|body| body.map_err(hold)))
         }
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
+        .max_buf_size(BUFFER_MAX)
         .header_read_timeout(HEADER_TIMEOUT)
         .serve_connection(TokioIo::new(stream), service);
     match timeout(LIFE, watcher.watch(served)).await {

@@ -14,9 +14,8 @@ mod openapi;
 pub(crate) mod problem;
 mod restore;
 pub(crate) mod route;
+mod stream_limit;
 pub(crate) mod upstream;
-
-use std::sync::Arc;
 
 use answer::{backup, connection, database};
 use futures_util::future::BoxFuture;
@@ -29,7 +28,7 @@ use kube::Client;
 use problem::Problem;
 use route::{Ask, NamespacedName};
 use serde_json::{Map, Value, json};
-use tokio::sync::Semaphore;
+use stream_limit::StreamLimit;
 use upstream::{Kind, Upstream};
 
 use crate::database::connection::{ASKED, Account};
@@ -48,7 +47,7 @@ const SAME: &str = "idempotency-key";
 /// Answers `/api/v1`.
 pub struct Rest {
     client: Client,
-    streams: Arc<Semaphore>,
+    streams: StreamLimit,
 }
 
 /// Who asks, and for what.
@@ -64,7 +63,7 @@ impl Rest {
     /// `client` must have no credentials: it would lend them to everybody.
     #[must_use]
     pub fn new(client: Client) -> Self {
-        Self { client, streams: Arc::new(Semaphore::new(STREAMS_MAX)) }
+        Self { client, streams: StreamLimit::new(STREAMS_MAX) }
     }
 
     async fn handle(&self, request: Request<Incoming>) -> Result<Reply, Problem> {
@@ -101,10 +100,10 @@ impl Rest {
             Ask::Upgrade(place) => caller.wish_of(&place, &body, UPGRADE, "upgrade").await,
             Ask::Renew(place) => caller.renew(&place, &body).await,
             Ask::Events => {
-                let place = Arc::clone(&self.streams).try_acquire_owned().map_err(|_| {
+                let eviction = self.streams.admit(&caller.upstream.user().await?).ok_or_else(|| {
                     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too many streams of events are open", "try again in a minute")
                 })?;
-                events::stream(caller.upstream, &caller.query, caller.headers.get("last-event-id"), place).await
+                events::stream(caller.upstream, &caller.query, caller.headers.get("last-event-id"), eviction).await
             }
         }
     }

@@ -6,6 +6,7 @@ pub mod certificates;
 pub mod configuration;
 pub mod keeper;
 mod live_state;
+mod request;
 pub mod serving;
 pub mod store;
 pub mod validity;
@@ -13,7 +14,6 @@ pub mod validity;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::{Method, Request, StatusCode};
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -27,9 +27,6 @@ use crate::inject::review::{Outcome, answer, patched, refusal};
 use crate::inject::{KNOWN, Options};
 use crate::metrics::Metrics;
 use live_state::LiveState;
-
-/// Largest review: a pod has at most 1.5 MiB, and old and new object may be in it.
-const BODY_MAX: usize = 4 * 1024 * 1024;
 
 /// Answers the API server's reviews at `/inject`.
 pub struct Webhook {
@@ -59,11 +56,9 @@ impl Webhook {
         if request.method() != Method::POST {
             return reply(StatusCode::METHOD_NOT_ALLOWED, "text/plain", "only POST");
         }
-        let Ok(body) = Limited::new(request.into_body(), BODY_MAX).collect().await else {
-            return reply(StatusCode::PAYLOAD_TOO_LARGE, "text/plain", "the review was cut off or is larger than 4 MiB");
-        };
-        let Ok(body) = serde_json::from_slice::<Value>(&body.to_bytes()) else {
-            return reply(StatusCode::BAD_REQUEST, "text/plain", "the review is not valid JSON");
+        let body = match request::read(request).await {
+            Ok(review) => review,
+            Err((status, why)) => return reply(status, "text/plain", why),
         };
         if body["request"]["kind"]["group"] == "regent.dev" {
             return reply(StatusCode::OK, "application/json", record_author(&body["request"]).to_string());

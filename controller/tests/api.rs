@@ -20,6 +20,8 @@ mod janitor;
 mod objects;
 #[path = "api/policy.rs"]
 mod policy;
+#[path = "api/ports.rs"]
+mod ports;
 #[path = "api/rest.rs"]
 mod rest;
 #[path = "api/scale.rs"]

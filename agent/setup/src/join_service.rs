@@ -11,6 +11,7 @@ use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
 use regent_certs::{Holder, PeerName};
+use regent_connlimit::{Limiter, Limits, Slot, Yields};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{MemberId, Reason};
 use regent_node::config::Config;
@@ -72,33 +73,45 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         let issued = regent_certs::issue(&Path::new(CA_DIR).join("ca.pem"), &Path::new(CA_DIR).join("ca.key"), &name)?;
         let tls = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(issued.chain, issued.key)?;
         let (acceptor, listener) = (TlsAcceptor::from(Arc::new(tls)), TcpListener::bind(args.listen).await?);
-        let connections = stream::poll_fn(|context| listener.poll_accept(context).map(Some));
-        let serving = connections.for_each_concurrent(MAX_CONNECTIONS, async |accepted| {
-            if let Ok((stream, _)) = accepted {
-                // The client reports a broken connection.
-                let _result = timeout(protocol::EXCHANGE, serve(args, &acceptor, stream)).await;
-            }
-        });
+        let serving = accept(args, &acceptor, &listener);
         let _expired = timeout(Timestamp::now().duration_until(args.expires).try_into()?, serving).await;
         Ok(())
     })
 }
 
-async fn serve(args: &Args, acceptor: &TlsAcceptor, stream: TcpStream) -> anyhow::Result<()> {
+/// A connection can be evicted until it has shown the token, so strangers cannot keep a host from joining.
+async fn accept(args: &Args, acceptor: &TlsAcceptor, listener: &TcpListener) {
+    let limiter = Limiter::new(Limits { all: MAX_CONNECTIONS, each: MAX_CONNECTIONS, yields: Yields::Oldest });
+    let connections = stream::poll_fn(|context| listener.poll_accept(context).map(Some));
+    // The margin is for evicted connections that have yet to close.
+    let serving = connections.for_each_concurrent(2 * MAX_CONNECTIONS, async |accepted| {
+        let Ok((stream, client)) = accepted else { return };
+        let Some(slot) = limiter.enter(client.ip()) else { return };
+        // The client reports a broken connection.
+        tokio::select! {
+            () = slot.sent_away() => {}
+            _result = timeout(protocol::EXCHANGE, serve(args, acceptor, stream, &slot)) => {}
+        }
+    });
+    serving.await;
+}
+
+async fn serve(args: &Args, acceptor: &TlsAcceptor, stream: TcpStream, slot: &Slot) -> anyhow::Result<()> {
     let client = stream.peer_addr()?.ip();
     let mut stream = timeout(protocol::CONNECT, acceptor.accept(stream)).await??;
     let request = timeout(protocol::CONNECT, protocol::receive(&mut stream, 4096)).await??;
-    let reply = answer(args, request).await.map_err(|error| format!("{error:#}"));
+    let reply = answer(args, request, slot).await.map_err(|error| format!("{error:#}"));
     protocol::send(&mut stream, &reply.inspect_err(|why| eprintln!("Refused {client}: {why}"))).await
 }
 
-async fn answer(args: &Args, request: Request) -> anyhow::Result<Value> {
+async fn answer(args: &Args, request: Request, slot: &Slot) -> anyhow::Result<Value> {
     let Request::Call { secret, call } = request else {
         return Ok(json!(Hello { version: protocol::VERSION.to_owned(), ca: apply::read(format!("{CA_DIR}/ca.pem"))? }));
     };
     // The time that it takes to compare hashes reveals nothing about the secret.
     let is_valid = token::sha256(secret) == args.secret_sha256 && Timestamp::now() < args.expires;
     ensure!(is_valid, Reason::AccessDenied.tag(format!("the join token is wrong, or a newer one has replaced it: {RENEW}")));
+    ensure!(slot.keep(), Reason::Unavailable.tag("the join service has too many connections: try again"));
     let config = Config::load_alone(Path::new(CONFIG))?;
     // The Raft leader moves when the third member joins.
     let view = cluster::wait(&config, protocol::EXCHANGE / 2, |view| server_version(view).is_none().then(|| view.status.clone()));
@@ -185,5 +198,38 @@ mod tests {
     fn hosts_take_turns_and_an_abandoned_id_is_skipped() {
         let next = |issued, age| next_id(MemberId(3), Some((MemberId(issued), age))).map(|id| id.0);
         assert_eq!([next(2, Duration::ZERO), next(3, Duration::ZERO), next(3, TURN)], [Some(3), None, Some(4)]);
+    }
+
+    #[test]
+    fn idle_connections_do_not_delay_a_joining_host() {
+        let test = async {
+            let directory = tempfile::tempdir()?;
+            let [ca, key] = ["ca.pem", "ca.key"].map(|file| directory.path().join(file));
+            regent_certs::create(directory.path(), "shop", &[])?;
+            let name = PeerName { cluster: "shop".to_owned(), holder: Holder::Member(protocol::SERVICE) };
+            let issued = regent_certs::issue(&ca, &key, &name)?;
+            let tls = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(issued.chain, issued.key)?;
+            let (acceptor, listener) = (TlsAcceptor::from(Arc::new(tls)), TcpListener::bind("127.0.0.1:0").await?);
+            let args = Args { listen: listener.local_addr()?, secret_sha256: String::new(), expires: Timestamp::MAX };
+            let mut roots = rustls::RootCertStore::empty();
+            roots.add(regent_certs::cas(&apply::read(ca)?)?.remove(0).certificate)?;
+            let (connector, name) = protocol::verified(roots.into(), protocol::SERVICE)?;
+            let clients = async {
+                let mut idle = Vec::new();
+                for _ in 0..5 * MAX_CONNECTIONS {
+                    idle.push(TcpStream::connect(args.listen).await?);
+                }
+                let mut stream = connector.connect(name, TcpStream::connect(args.listen).await?).await?;
+                protocol::send(&mut stream, &Request::Call { secret: "wrong".to_owned(), call: Call::Describe }).await?;
+                protocol::receive::<Result<Value, String>>(&mut stream, 4096).await
+            };
+            // Waiting for the idle connections to time out would take five rounds.
+            tokio::select! {
+                () = accept(&args, &acceptor, &listener) => unreachable!("the service never stops"),
+                reply = timeout(4 * protocol::CONNECT, clients) => assert!(reply??.is_err_and(|why| Reason::AccessDenied.is_in(&why))),
+            }
+            Ok(())
+        };
+        crate::block_on(test).unwrap();
     }
 }

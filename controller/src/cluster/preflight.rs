@@ -82,6 +82,16 @@ pub(super) fn is_founded(found: &[(Kind, DynamicObject)]) -> bool {
 // === impl Obstacle ===
 
 impl Obstacle {
+    /// For an unauthenticated caller, who must not learn the names of other StatefulSets.
+    pub(crate) fn without_owner(self) -> Self {
+        match self {
+            Self::NameTaken { what, .. } => {
+                Self::NameTaken { what, why: "was not created by Regent for this StatefulSet".to_owned() }
+            }
+            Self::FirstOrdinal(_) => self,
+        }
+    }
+
     /// One word for Events.
     pub(super) fn reason(&self) -> &'static str {
         match self {

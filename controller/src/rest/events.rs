@@ -10,11 +10,11 @@ use hyper::body::{Bytes, Frame};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use kube::core::WatchEvent;
 use serde_json::{Map, Value};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use super::answer::database;
 use super::problem::Problem;
+use super::stream_limit::Eviction;
 use super::upstream::Upstream;
 use crate::http::Reply;
 
@@ -26,11 +26,11 @@ pub(super) async fn stream(
     upstream: Upstream,
     query: &Map<String, Value>,
     last: Option<&HeaderValue>,
-    place: OwnedSemaphorePermit,
+    eviction: Eviction,
 ) -> Result<Reply, Problem> {
     let last = last.and_then(|last| last.to_str().ok());
-    let events = Box::pin(upstream.watch(query, last).await?);
-    let texts = stream::unfold((events, place), |(mut events, place)| async move {
+    let events = Box::pin(upstream.watch(query, last).await?.take_until(eviction));
+    let texts = stream::unfold(events, |mut events| async move {
         let text = loop {
             match timeout(ALIVE, events.next()).await {
                 Err(_) => break ":\n\n".to_owned(),
@@ -41,7 +41,7 @@ pub(super) async fn stream(
                 Ok(Some(Err(_)) | None) => return None,
             }
         };
-        Some((Ok::<_, Infallible>(Frame::data(Bytes::from(text))), (events, place)))
+        Some((Ok::<_, Infallible>(Frame::data(Bytes::from(text))), events))
     });
     let mut answer = Reply::new(StreamBody::new(texts).boxed_unsync());
     *answer.status_mut() = StatusCode::OK;

@@ -52,7 +52,7 @@ impl<'a> LiveState<'a> {
         if joins(self.request) {
             // A pod that runs would be ended for one that waits for good.
             let Ok(set) = serde_json::from_value::<StatefulSet>(set.clone()) else { return Ok(None) };
-            return Ok(preflight::obstacle(self.client, &set).await?.map(|obstacle| obstacle.to_string()));
+            return Ok(preflight::obstacle(self.client, &set).await?.map(|obstacle| obstacle.without_owner().to_string()));
         }
         match renames(self.request) {
             Some((from, to)) if self.has_cluster().await? && self.owns_name().await? => {
@@ -90,7 +90,10 @@ impl<'a> LiveState<'a> {
     }
 }
 
-/// Not to know is a reason to refuse.
+/// Not to know is a reason to refuse. The caller is not authenticated, so the API server's error goes only to the log.
 fn told(found: Result<Option<String>, ApiError>) -> Option<String> {
-    found.unwrap_or_else(|error| Some(format!("cannot check for existing workloads: {error}")))
+    found.unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot check for existing workloads");
+        Some("cannot check for existing workloads: see the controller's log".to_owned())
+    })
 }

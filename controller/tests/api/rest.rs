@@ -38,7 +38,7 @@ impl Asker {
         (status, serde_json::from_slice(&bytes).unwrap_or_default())
     }
 
-    async fn begin(&self, method: &str, path: &str, body: String) -> hyper::Response<hyper::body::Incoming> {
+    pub(super) async fn begin(&self, method: &str, path: &str, body: String) -> hyper::Response<hyper::body::Incoming> {
         let stream = TcpStream::connect(("127.0.0.1", self.port)).await.unwrap();
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
         tokio::spawn(connection);

@@ -1,0 +1,56 @@
+//! Divides the event streams among users. One user may have all of them until another one asks.
+
+use std::sync::{Mutex, PoisonError};
+
+use tokio::sync::oneshot;
+
+/// Resolves when its stream must end. Dropping it frees the slot.
+pub(super) type Eviction = oneshot::Receiver<()>;
+
+pub(super) struct StreamLimit {
+    capacity: usize,
+    /// The holder of each stream, oldest first.
+    open: Mutex<Vec<(String, oneshot::Sender<()>)>>,
+}
+
+impl StreamLimit {
+    pub(super) fn new(capacity: usize) -> Self {
+        Self { capacity, open: Mutex::default() }
+    }
+
+    /// At the limit, ends the oldest stream of the holder with the most. `None` if `user` already has a fair share.
+    pub(super) fn admit(&self, user: &str) -> Option<Eviction> {
+        let (holder, mut open) = (holder(user), self.open.lock().unwrap_or_else(PoisonError::into_inner));
+        open.retain(|(_, stream)| !stream.is_closed());
+        if open.len() >= self.capacity {
+            let count = |holder: &str| open.iter().filter(|(other, _)| other == holder).count();
+            let most = open.iter().map(|(other, _)| count(other)).max().filter(|most| *most > count(holder) + 1)?;
+            let oldest = open.iter().position(|(other, _)| count(other) == most)?;
+            open.remove(oldest);
+        }
+        let (stream, eviction) = oneshot::channel();
+        open.push((holder.to_owned(), stream));
+        Some(eviction)
+    }
+}
+
+/// The service accounts of a namespace count as one, because a tenant can create any number of them.
+fn holder(user: &str) -> &str {
+    user.rsplit_once(':').filter(|_| user.starts_with("system:serviceaccount:")).map_or(user, |(namespace, _)| namespace)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_become_equal_however_many_accounts_a_namespace_has() {
+        let limit = StreamLimit::new(4);
+        let open =
+            |prefix: &str| (0..9).filter_map(|n| limit.admit(&format!("system:serviceaccount:{prefix}:{n}"))).collect::<Vec<_>>();
+        let (first, second) = (open("a"), open("b"));
+        assert_eq!((first.len(), second.len(), open("a").len()), (4, 2, 0));
+        drop(second);
+        assert_eq!(open("a").len(), 2);
+    }
+}

@@ -1,0 +1,148 @@
+//! What clients without rights can do to the controller's ports.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, select_all};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::{Request, Response, StatusCode};
+use kube::api::PostParams;
+use regent_controller::database::kind::Database;
+use regent_controller::http::{Reply, Service, reply};
+use regent_controller::inject::Options;
+use regent_controller::rest::Rest;
+use regent_controller::webhook::Webhook;
+use regent_testkit::assert_in_time;
+use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::database::world_with_kind;
+use crate::rest::{Asker, anonymous, serve, token};
+use crate::support::{LIMIT, World, from, set, until, world};
+
+/// Reads the whole body. Its deadline frees no connection during a test.
+struct Patient(Arc<Notify>);
+
+impl Service for Patient {
+    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
+        Box::pin(async {
+            self.0.notify_one();
+            let _body = request.into_body().collect().await;
+            reply(StatusCode::OK, "text/plain", "")
+        })
+    }
+
+    fn timeout(&self) -> Duration {
+        LIMIT * 10
+    }
+}
+
+async fn send(port: u16, text: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+    stream.write_all(text.as_bytes()).await.unwrap();
+    stream
+}
+
+async fn status_line(stream: &mut TcpStream) -> String {
+    let mut line = [0; 12];
+    let read = timeout(LIMIT, stream.read_exact(&mut line)).await;
+    assert_in_time!(read.is_ok(), "no reply within {LIMIT:?}");
+    String::from_utf8_lossy(&line).into_owned()
+}
+
+async fn webhook(world: &World, client: kube::Client) -> Asker {
+    let (events, metrics) = (world.events.clone(), Arc::clone(&world.metrics));
+    let service = Webhook { options: Options::new("regent:test"), client, events, metrics };
+    Asker { port: serve(service, CancellationToken::new()).await, token: String::new() }
+}
+
+#[tokio::test]
+async fn idle_and_slow_connections_neither_block_a_probe_nor_end_a_request() {
+    const SLOW_BODY: &str = "POST / HTTP/1.1\r\ncontent-length: 1\r\n\r\n";
+    // Both ends of each connection are in this process.
+    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+    rustix::process::setrlimit(rustix::process::Resource::Nofile, rustix::process::Rlimit { current: files.maximum, ..files })
+        .unwrap();
+    for beginning in ["", "GET / HT", "GET / HTTP/1.1\r\n\r\n", SLOW_BODY] {
+        let began = Arc::new(Notify::new());
+        let port = serve(Patient(Arc::clone(&began)), CancellationToken::new()).await;
+        let mut running = send(port, SLOW_BODY).await;
+        began.notified().await;
+        let mut flood = Vec::new();
+        for _ in 0..600 {
+            flood.push(send(port, beginning).await);
+        }
+        assert_eq!(status_line(&mut send(port, "GET / HTTP/1.1\r\n\r\n").await).await, "HTTP/1.1 200", "{beginning:?}");
+        running.write_all(b"x").await.unwrap();
+        assert_eq!(status_line(&mut running).await, "HTTP/1.1 200", "{beginning:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_webhook_buffers_few_large_reviews_at_a_time() {
+    let Some(world) = world().await else { return };
+    let caller = webhook(&world, world.client.clone()).await;
+    let mut uploads = Vec::new();
+    for _ in 0..20 {
+        uploads.push(send(caller.port, "POST /inject HTTP/1.1\r\ncontent-length: 4000000\r\n\r\n{").await);
+    }
+    assert_eq!(select_all(uploads.iter_mut().map(|upload| Box::pin(status_line(upload)))).await.0, "HTTP/1.1 429");
+    let request = json!({ "uid": "u", "name": "x".repeat(1 << 20) });
+    let large = json!({ "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "request": request });
+    assert_eq!(caller.ask("POST", "/inject", large).await.0, 200);
+}
+
+#[tokio::test]
+async fn a_forged_review_reads_nothing_from_the_api_server() {
+    let Some(world) = world().await else { return };
+    let review = |namespace: &str| {
+        let mut object = set("db");
+        object["kind"] = json!("StatefulSet");
+        let request = json!({ "uid": "u", "operation": "CREATE", "namespace": namespace, "object": object });
+        json!({ "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "request": request })
+    };
+    let caller = webhook(&world, anonymous().await).await;
+    let (status, answer) = caller.ask("POST", "/inject", review(&format!("{}/secrets/s?", world.namespace))).await;
+    assert_eq!(status, 400, "{answer}");
+    let (_, answer) = caller.ask("POST", "/inject", review(&world.namespace)).await;
+    assert_eq!(answer["response"]["status"]["message"], "regent: cannot check for existing workloads: see the controller's log");
+}
+
+/// A stream that has delivered an event. The API server ends watches until it knows the new rights and the new kind.
+async fn established(open: &impl AsyncFn() -> Response<Incoming>) -> Response<Incoming> {
+    until("a stream delivers an event", async || {
+        let mut stream = open().await;
+        assert_eq!(stream.status(), 200);
+        let first = stream.frame().await?.unwrap().into_data().unwrap();
+        first.starts_with(b"event: changed").then_some(stream)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn one_user_cannot_hold_all_event_streams() {
+    let (Some(first), Some(second)) = (world_with_kind().await, world().await) else { return };
+    let port = serve(Rest::new(anonymous().await), CancellationToken::new()).await;
+    let user = async |world: &World| {
+        world
+            .api::<Database>()
+            .create(&PostParams::default(), &Database::new("shop", from(json!({ "engine": "mysql" }))))
+            .await
+            .unwrap();
+        let (user, path) = (Asker { port, token: token(world).await }, format!("/api/v1/events?namespace={}", world.namespace));
+        async move || user.begin("GET", &path, String::new()).await
+    };
+    let (greedy, other) = (user(&first).await, user(&second).await);
+    let mut streams = Vec::new();
+    for _ in 0..100 {
+        streams.push(established(&greedy).await);
+    }
+    let _admitted = established(&other).await;
+    assert_eq!(greedy().await.status(), 503);
+    assert_in_time!(timeout(LIMIT, streams.remove(0).collect()).await.is_ok(), "the oldest stream did not end");
+}
