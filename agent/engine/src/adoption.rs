@@ -71,4 +71,4 @@ async fn last_words(host: &dyn Host) -> String {
 
 /// Which accounts of a server of the MySQL family are Regent's.
 pub(crate) const OWN_ACCOUNTS: &str = "SELECT CONCAT(QUOTE(user), '@', QUOTE(host)) AS name FROM mysql.user \
-    WHERE user = 'regent' OR user REGEXP '^regent_(clone|m[0-9]+(_async)?)$'";
+    WHERE user = 'regent' OR user REGEXP '^regent_(check|clone|m[0-9]+(_async)?)$'";

@@ -47,6 +47,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+pub(crate) use accounts::check_account;
 use async_trait::async_trait;
 use regent_core::settings::Acknowledge;
 use regent_core::{EngineKind, MemberId, Position, server_settings};

@@ -21,6 +21,7 @@ pub(crate) mod relay;
 pub(crate) mod session;
 pub(crate) mod setup;
 pub(crate) mod stored_programs;
+pub(crate) mod task_account;
 pub(crate) mod temporary;
 pub(crate) mod tls;
 pub mod tokens;

@@ -61,6 +61,7 @@ impl Dialect {
             lines.push(format!("ALTER USER 'regent'@'{host}' {login} PASSWORD EXPIRE NEVER ACCOUNT UNLOCK"));
             lines.push(format!("GRANT ALL ON *.* TO 'regent'@'{host}' WITH GRANT OPTION"));
         }
+        lines.push(format!("ALTER USER IF EXISTS 'regent_check'@'127.0.0.1' {login}"));
         let each = literal(&format!(" {}", (self.login)(&config.replication_password)));
         lines.push(format!(
             "SET @members = (SELECT GROUP_CONCAT(QUOTE(user), '@', QUOTE(host), {each}) FROM mysql.user WHERE user REGEXP '{MEMBERS}')"

@@ -21,7 +21,9 @@
 
 mod adopt;
 mod archiving;
+mod as_owner;
 mod cdc;
+mod check_account;
 mod clients;
 mod compare;
 mod contents;
@@ -63,6 +65,7 @@ mod tablespaces;
 mod temporary;
 mod tls;
 mod user_accounts;
+mod user_code;
 mod wal;
 
 use std::collections::BTreeMap;

@@ -66,7 +66,7 @@ pub(crate) fn owners_password(config: &Config) -> Secret {
     owner.and_then(|owner| owner.password.clone()).unwrap_or_else(untold_password)
 }
 
-fn untold_password() -> Secret {
+pub(crate) fn untold_password() -> Secret {
     let mut random = [0; 14];
     SystemRandom::new().fill(&mut random).expect("the kernel has random numbers");
     let text = hex::encode(random);

@@ -5,9 +5,9 @@
 //! ```
 //!
 //! PostgreSQL's reader is in that engine's module. Readers use separate sessions without locks, and each statement also has a
-//! server-side limit. No user code is run: a view, a generated column or a cast could call a function with Regent's
-//! administrative privileges.
+//! server-side limit. Rows are read by a read-only account, because a user can make a query on a table call a function.
 
+mod account;
 mod family;
 mod mariadb;
 mod mysql;
@@ -19,13 +19,23 @@ pub(crate) use mariadb::Mariadb;
 pub(crate) use mysql::Mysql;
 use regent_core::verify::{Look, Piece, Table, Tables};
 
-use crate::error::EngineError;
+use crate::error::{EngineError, Fault};
+
+/// The read-only account. It logs in from the local host only, with the agent's password.
+pub(crate) const ACCOUNT: &str = "regent_check";
 
 /// Longest statement that looks at rows, in the server.
 pub(crate) const STATEMENT: Duration = Duration::from_secs(1);
 
 /// Between two questions whether something has happened.
 pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(20);
+
+/// The error of a replica whose login as [`ACCOUNT`] was `refused`.
+pub(crate) fn waits_for_account(refused: &EngineError) -> EngineError {
+    let why =
+        format!("waiting for the primary to create the account {ACCOUNT}, which an older agent does not do: {}", refused.detail);
+    EngineError::new(refused.doing, Fault::Refused, why)
+}
 
 pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)

@@ -238,6 +238,8 @@ impl<'a> Work<'a> {
                         entry.file_name().display(),
                         fs::read_to_string(&path).unwrap_or_default().trim_end()
                     );
+                } else if path.extension() == Some(OsStr::new("log")) {
+                    all.extend(blocked_function(&String::from_utf8_lossy(&fs::read(&path).unwrap_or_default())));
                 }
             }
         }
@@ -327,6 +329,16 @@ fn copy(config: &Config, from: &[&Path], to: &Path) -> anyhow::Result<()> {
         .context("run cp")?;
     ensure!(done.status.success(), "cannot copy to {}: {}", to.display(), String::from_utf8_lossy(&done.stderr).trim());
     Ok(())
+}
+
+/// The engine makes every call of an ordinary role's function fail during `pg_upgrade`, with this value in the error.
+fn blocked_function(log: &str) -> Option<String> {
+    let (name, _) = log.split_once("\"regent blocks ")?.1.split_once('"')?;
+    Some(format!(
+        "pg_upgrade would run the function {} as a superuser\n\
+         hint: review the function, and make a superuser its owner until the upgrade is done\n",
+        name.escape_debug()
+    ))
 }
 
 #[cfg(test)]

@@ -7,8 +7,9 @@ use regent_core::EngineKind;
 
 use super::Access;
 use crate::error::{EngineError, Fault};
+use crate::mysql_family::copy::{NO_VIEW, qualified};
 use crate::mysql_family::dump::log_status;
-use crate::mysql_family::session::{Call, Row, Session, Target};
+use crate::mysql_family::session::{Call, Row, Session, Target, literal};
 
 /// Some of the questions look at every table.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -166,13 +167,6 @@ impl Facts {
             "SELECT {name} AS name {people} AND NOT EXISTS (SELECT 1 FROM information_schema.TABLE_CONSTRAINTS c \
              WHERE c.TABLE_SCHEMA = t.TABLE_SCHEMA AND c.TABLE_NAME = t.TABLE_NAME AND c.CONSTRAINT_TYPE IN ('PRIMARY KEY', 'UNIQUE'))"
         );
-        let by_transaction_id = format!(
-            "SELECT CONCAT({name}, '.', c.COLUMN_NAME) AS name {} AND c.DATA_TYPE = 'bigint' AND c.GENERATION_EXPRESSION = 'ROW END'",
-            people.replace(
-                "TABLES t WHERE",
-                "TABLES t JOIN information_schema.COLUMNS c ON c.TABLE_SCHEMA = t.TABLE_SCHEMA AND c.TABLE_NAME = t.TABLE_NAME WHERE"
-            )
-        );
         let above = format!(
             "SELECT GRANTEE AS name FROM information_schema.USER_PRIVILEGES WHERE PRIVILEGE_TYPE IN {BEYOND} \
              AND GRANTEE NOT LIKE '\\'mysql.%' AND GRANTEE NOT IN ('\\'root\\'@\\'localhost\\'', '\\'mysql\\'@\\'localhost\\'', '\\'mariadb.sys\\'@\\'localhost\\'') GROUP BY GRANTEE"
@@ -199,7 +193,7 @@ impl Facts {
             tables: asker.count(&format!("SELECT COUNT(*) AS number {people}")).await?,
             not_innodb: asker.names(&others).await?,
             without_key: asker.names(&keyless).await?,
-            by_transaction_id: asker.names(&by_transaction_id).await?,
+            by_transaction_id: versioned_by_transaction_id(asker.session, &call).await?,
             outside: asker.names(pick(MYSQL_OUTSIDE, MARIADB_OUTSIDE)).await?,
             encrypted: asker.names(pick(MYSQL_ENCRYPTED, MARIADB_ENCRYPTED)).await?,
             prepared: 0,
@@ -303,4 +297,23 @@ fn closed(error: EngineError, user: &str) -> EngineError {
 fn lacks_rights(error: EngineError) -> EngineError {
     let detail = format!("the account lacks privileges ({}): pass one with all privileges as --login NAME", error.detail);
     EngineError::new(error.doing, Fault::Refused, detail)
+}
+
+/// Asks about one locked table at a time. MariaDB would call the functions of every view to list all columns.
+async fn versioned_by_transaction_id(session: &mut Session, call: &Call) -> Result<Vec<String>, EngineError> {
+    let tables =
+        "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name FROM information_schema.TABLES WHERE TABLE_TYPE = 'SYSTEM VERSIONED'";
+    let mut found = Vec::new();
+    for table in session.rows(call, tables).await? {
+        let (database, name) = (table.text("db"), table.text("name"));
+        let columns = format!(
+            "BEGIN; SELECT 1 FROM {} {NO_VIEW} LIMIT 0; SELECT COLUMN_NAME FROM information_schema.COLUMNS \
+             WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {} AND DATA_TYPE = 'bigint' AND GENERATION_EXPRESSION = 'ROW END'; COMMIT",
+            qualified(database, name),
+            literal(database),
+            literal(name)
+        );
+        found.extend(session.rows(call, &columns).await?.iter().map(|row| format!("{database}.{name}.{}", row.first())));
+    }
+    Ok(found)
 }

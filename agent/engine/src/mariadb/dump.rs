@@ -20,9 +20,11 @@ use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::external::Place;
 use crate::host::Host;
-use crate::mysql_family::copy::{Source, names, step};
+use crate::mysql_family::copy::{Sink, Source, names, step};
 use crate::mysql_family::dump::{ASKS, DOING, login_file};
+use crate::mysql_family::privileges::LoginPrivileges;
 use crate::mysql_family::session::{Call, Target, literal};
+use crate::mysql_family::task_account::{CREATE_VIEWS, READ, TaskAccount};
 use crate::mysql_family::{dump, external_files};
 
 const KIND: EngineKind = EngineKind::Mariadb;
@@ -77,20 +79,33 @@ pub(super) async fn take(
     let own = Target::new("127.0.0.1", reader.port, accounts::ADMIN, &reader.admin_password).without_tls();
     let fill = Box::pin(async {
         let mut sink = dump::connect_when_ready(&own).await?;
-        let mut source = Source::connect(source).await?;
+        let mut source = connect_as_reader(source, config.member).await?;
         let position = snapshot(&mut source).await?;
         for stand_in in dump::stand_ins(&mut source.catalog, left_out).await? {
             if sink.run(&format!("SHOW GRANTS FOR {}", stand_in.account)).await.is_err() {
                 sink.run(&stand_in.create.join("; ")).await?;
             }
         }
-        dump::copy_server(&mut source, &mut sink, left_out).await?;
+        let creator = TaskAccount("regent_views", "127.0.0.1").create(&own, &[CREATE_VIEWS]).await?;
+        let views = dump::copy_server(&mut source, &mut sink, left_out).await?;
+        dump::create_programs(views, &mut Sink::connect(&creator, None).await?).await?;
         sink.run(&format!("SET GLOBAL gtid_slave_pos = {}; {}", literal(&position), finish_sql(&reader, members))).await
     });
     dump::run(host, job(&reader, from, dump), (&own, KIND, bytes), fill).await?;
     external_files::place(host, config, DOING).await?;
     host.progress(1.0, "the copy is complete");
     Ok(())
+}
+
+/// Exchanges a superuser's login for one that only reads. Its sessions outlive the account, so nothing stays on the source.
+async fn connect_as_reader(login: &Target, member: MemberId) -> Result<Source, EngineError> {
+    if LoginPrivileges::ask(&mut login.connect(&step()).await?, &step()).await?.is_limited() {
+        return Source::connect(login).await;
+    }
+    let name = format!("regent_read_{}", member.0);
+    let account = TaskAccount(&name, "%");
+    let source = async { Source::connect(&account.create(login, &[READ]).await?).await }.await;
+    account.remove(login).await.and(source)
 }
 
 /// Takes the snapshot without a lock, and returns its GTID position.

@@ -5,6 +5,7 @@
 //! one, which then cannot be applied.
 
 use super::relay::STATEMENT;
+use crate::mysql_family::copy::NO_VIEW;
 use crate::mysql_family::session::{Call, Session, SqlError, identifier};
 
 const LIST: &str = "SELECT table_schema AS db, table_name AS name FROM information_schema.tables \
@@ -22,7 +23,7 @@ pub(super) async fn open(sql: &mut Session, call: &Call) {
 async fn open_all(sql: &mut Session, call: &Call) -> Result<(), SqlError> {
     for table in sql.rows(call, LIST).await? {
         let name = format!("{}.{}", identifier(table.text("db")), identifier(table.text("name")));
-        sql.run(call, &format!("DO (SELECT COUNT(*) FROM {name})")).await?;
+        sql.run(call, &format!("DO (SELECT COUNT(*) FROM {name} {NO_VIEW})")).await?;
     }
     Ok(())
 }

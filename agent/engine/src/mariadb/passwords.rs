@@ -32,8 +32,8 @@ impl Passwords for Mariadb {
         // As rows, for no policy for passwords, here or on a replica, may refuse them; as statements, for a replica that lacks a row.
         let set = |hash: &str| format!("UPDATE mysql.global_priv SET Priv = JSON_SET(Priv, '$.authentication_string', '{hash}')");
         let sql = format!(
-            "SET SESSION binlog_format = STATEMENT; {} WHERE User REGEXP '^regent_m[0-9]+(_async)?$'; {} WHERE User = '{ADMIN}'; \
-             FLUSH PRIVILEGES",
+            "SET SESSION binlog_format = STATEMENT; {} WHERE User REGEXP '^regent_m[0-9]+(_async)?$'; \
+             {} WHERE User IN ('{ADMIN}', 'regent_check'); FLUSH PRIVILEGES",
             set(&member),
             set(&agent),
         );

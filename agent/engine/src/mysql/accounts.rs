@@ -3,6 +3,7 @@
 //! * `regent`: the agent's own, from 127.0.0.1 and the socket only;
 //! * `regent_m<ID>`: one a member, so that the primary can lock one member out;
 //! * `root`: the user's, where a password is given; cannot pass the fences;
+//! * `regent_check`: reads rows for consistency checks; an older cluster gets it through the binlog;
 //! * `regent_clone`: takes copies, also for a member that is locked out.
 //!
 //! Regent's accounts are created from password hashes and never expire, so no password policy, present or future, can reject
@@ -17,7 +18,7 @@ use super::hash;
 use crate::config::{Config, Secret, replication_account};
 use crate::mysql_family::session::{identifier, literal};
 use crate::password_recovery::Dialect;
-use crate::user_accounts;
+use crate::{user_accounts, verify};
 
 /// The account that copies are taken by.
 pub(super) const CLONE_ACCOUNT: &str = "regent_clone";
@@ -43,6 +44,7 @@ pub(super) fn first_start(config: &Config, members: &[MemberId], owner: &Secret)
     let mut lines = agent(config);
     lines.extend(config.root_password.iter().flat_map(|password| root(password, &config.root_host)));
     lines.extend(own(config, members));
+    lines.extend(check_account(&config.admin_password));
     if let Some(database) = config.first_database() {
         lines.push(format!("CREATE DATABASE IF NOT EXISTS {}{}", identifier(database), text_settings(config)));
     }
@@ -69,6 +71,16 @@ pub(super) fn own(config: &Config, members: &[MemberId]) -> Vec<String> {
         format!("CREATE TABLE IF NOT EXISTS regent.{table} (id TINYINT PRIMARY KEY, at TIMESTAMP(6) NOT NULL) ENGINE=InnoDB")
     }));
     lines
+}
+
+/// The read-only account, with the agent's password. It uses the admin port, so it takes no connection from clients.
+pub(crate) fn check_account(password: &Secret) -> [String; 3] {
+    let name = format!("'{}'@'127.0.0.1'", verify::ACCOUNT);
+    [
+        format!("DROP USER IF EXISTS {name}"),
+        create_own(verify::ACCOUNT, "127.0.0.1", password),
+        format!("GRANT SELECT, SERVICE_CONNECTION_ADMIN ON *.* TO {name}"),
+    ]
 }
 
 /// Statements for a scratch server that only the agent talks to.

@@ -67,7 +67,8 @@ impl Mysql {
             let mut source = Source::connect(source).await?;
             let (executed, reached) = gate::snapshot(host, &mut source, wanted.by_position).await?;
             sink.run(&format!("SET GLOBAL gtid_purged = {}", literal(&executed))).await?;
-            dump::copy_server(&mut source, &mut sink, LEFT_OUT).await?;
+            let views = dump::copy_server(&mut source, &mut sink, LEFT_OUT).await?;
+            dump::create_programs(views, &mut sink).await?;
             sink.run("SHUTDOWN").await.map(|()| reached)
         });
         let reached = dump::run(host, self.dump_job(place, what, &new), (&self.admin_port, KIND, bytes), fill).await?;

@@ -12,8 +12,8 @@ use crate::mysql_family::session::{Call, Target, literal};
 use crate::passwords::{self, Passwords};
 
 /// The agent's, the members', and the one that copies are taken by.
-const OURS: &str =
-    "SELECT user AS name, host, user = 'regent' AS agent FROM mysql.user WHERE user REGEXP '^regent(_clone|_m[0-9]+)?$'";
+const OURS: &str = "SELECT user AS name, host, user IN ('regent', 'regent_check') AS agent \
+    FROM mysql.user WHERE user REGEXP '^regent(_check|_clone|_m[0-9]+)?$'";
 /// Those that have an old password beside the present one.
 const TWOFOLD: &str = " AND JSON_CONTAINS_PATH(COALESCE(user_attributes, '{}'), 'one', '$.additional_password')";
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use regent_core::EngineKind;
 
 use super::clients::{IS_CLIENT, process_list};
+use super::copy::NO_VIEW;
 use super::session::{Call, PersistentConnection, Row, Session, identifier};
 use crate::error::EngineError;
 use crate::types::Writer;
@@ -54,7 +55,7 @@ async fn mariadb_table_locks(session: &mut Session, call: &Call) -> Result<Vec<W
     for table in session.rows(call, "SHOW OPEN TABLES WHERE In_use > 0").await? {
         let (database, name) = (table.text("Database"), table.text("Table"));
         let read = format!(
-            "SET STATEMENT lock_wait_timeout = 0 FOR SELECT 1 FROM {}.{} LIMIT 0",
+            "SET STATEMENT lock_wait_timeout = 0 FOR SELECT 1 FROM {}.{} {NO_VIEW} LIMIT 0",
             identifier(database),
             identifier(name)
         );

@@ -11,7 +11,7 @@ use crate::error::EngineError;
 
 /// SQL condition on the process list that selects applications. Binlog readers stay: a replica writes the binlog too.
 pub(crate) const IS_CLIENT: &str = "user NOT IN ('system user', 'event_scheduler', 'unauthenticated user', 'regent', 'regent_clone') \
-    AND user NOT LIKE 'regent\\_m%' AND command NOT LIKE 'Binlog Dump%' AND command NOT IN ('Daemon', 'Killed')";
+    AND user <> 'regent_check' AND user NOT LIKE 'regent\\_m%' AND command NOT LIKE 'Binlog Dump%' AND command NOT IN ('Daemon', 'Killed')";
 
 /// How long a running statement may take to send its reply.
 const REPLY_GRACE: Duration = Duration::from_millis(200);

@@ -30,6 +30,10 @@ const PATIENT: &str = "SET SESSION wait_timeout = 604800, net_write_timeout = 36
 const ROWS: &str = "SET SESSION character_set_results = binary \
     /*!80000 , optimizer_switch = 'block_nested_loop=off' */ /*M!100000 , join_cache_level = 0 */";
 
+/// Follows a table's name in `FROM`. A user can put a view under that name at any time, and the server refuses an index hint on a
+/// view before it calls the view's functions.
+pub(crate) const NO_VIEW: &str = "USE INDEX FOR GROUP BY ()";
+
 /// The server that is copied.
 pub(crate) struct Source {
     pub(crate) catalog: Session,
@@ -83,11 +87,7 @@ impl Source {
 
     /// Creates a table in the sink's database, fills it, and compares it. Returns the number of rows.
     pub(crate) async fn copy_table(&mut self, table: &Table, sink: &mut Sink<'_>) -> Result<u64, EngineError> {
-        sink.run(&table.create.to_string()).await.map_err(|error| error.about(table))?;
-        let created = Table::read(&mut sink.session, &sink.database, &table.name).await?;
-        if let Some(difference) = table.difference(&created) {
-            return Err(step().error(Fault::Server, format!("the copy of {table} has another definition: {difference}")));
-        }
+        create_table(table, sink).await?;
         self.copy_rows(table, sink).await
     }
 
@@ -117,8 +117,18 @@ impl Source {
     }
 }
 
+/// Creates a table in the sink's database, and compares its definition.
+pub(crate) async fn create_table(table: &Table, sink: &mut Sink<'_>) -> Result<(), EngineError> {
+    sink.run(&table.create.to_string()).await.map_err(|error| error.about(table))?;
+    let created = Table::read(&mut sink.session, &sink.database, &table.name).await?;
+    if let Some(difference) = table.difference(&created) {
+        return Err(step().error(Fault::Server, format!("the copy of {table} has another definition: {difference}")));
+    }
+    Ok(())
+}
+
 async fn digest(session: &mut Session, database: &str, table: &Table) -> Result<(u64, String), EngineError> {
-    let sql = format!("SELECT {} FROM {}", table.columns.digest(), table.columns.source(database, &table.name));
+    let sql = format!("SELECT {} FROM {} {NO_VIEW}", table.columns.digest(), table.columns.source(database, &table.name));
     let row = session.row(&scan(), &sql).await?.unwrap_or_default();
     Ok((row.number("found").unwrap_or_default(), row.text("digest").to_owned()))
 }

@@ -149,7 +149,9 @@ pub(crate) async fn connect_when_ready(reader: &Target) -> Result<Sink<'static>,
 }
 
 /// Copies and compares the rows of the system tables, and all databases but `left_out`, an SQL list.
-pub(crate) async fn copy_server(source: &mut Source, sink: &mut Sink<'_>, left_out: &str) -> Result<(), EngineError> {
+///
+/// Returns the views, which the caller creates with [`create_programs`].
+pub(crate) async fn copy_server(source: &mut Source, sink: &mut Sink<'_>, left_out: &str) -> Result<Vec<Program>, EngineError> {
     let databases = format!("SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {left_out}");
     // Sequences first, because a table may use one of another database.
     let tables = format!(
@@ -177,11 +179,14 @@ pub(crate) async fn copy_server(source: &mut Source, sink: &mut Sink<'_>, left_o
             source.copy_table(&table, sink).await?
         };
     }
-    if let Some((program, reason)) = Program::create_all(programs, sink).await?.pop() {
-        return Err(reason.about(program));
-    }
+    let (views, others) = programs.into_iter().partition(|program| program.kind == ProgramKind::View);
+    create_programs(others, sink).await?;
     tracing::info!(tables = tables.len(), rows, "The copy equals the source server");
-    Ok(())
+    Ok(views)
+}
+
+pub(crate) async fn create_programs(programs: Vec<Program>, sink: &mut Sink<'_>) -> Result<(), EngineError> {
+    Program::create_all(programs, sink).await?.pop().map_or(Ok(()), |(program, reason)| Err(reason.about(program)))
 }
 
 /// A locked account in the place of a definer.

@@ -16,6 +16,7 @@ use tokio::sync::Mutex;
 
 use super::copy::{Program, ProgramKind, Sink, Source, Storage, names, qualified, step};
 use super::session::{Target, identifier, literal};
+use super::task_account::{READ, TaskAccount};
 use super::{copy, events};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
@@ -23,6 +24,11 @@ use crate::host::Host;
 use crate::partial_restore::{Destination, Part, PartialRestore, Report, STAGING, Script, missing};
 
 const DOING: &str = "restore";
+/// Reads the temporary server.
+const READER: TaskAccount<'_> = TaskAccount("regent_read", "127.0.0.1");
+/// Inserts the rows on MySQL, where the agent's account creates the definitions.
+const MYSQL_LOADER: TaskAccount<'_> = TaskAccount("regent_load", "127.0.0.1");
+const MYSQL_LOADS: [&str; 2] = ["SELECT, INSERT ON regent_restore.*", "SERVICE_CONNECTION_ADMIN, SESSION_VARIABLES_ADMIN ON *.*"];
 
 pub(crate) struct Restorer {
     kind: EngineKind,
@@ -67,7 +73,9 @@ impl PartialRestore for Restorer {
         to: Destination<'_>,
         hold_events: bool,
     ) -> Result<Report, EngineError> {
-        let mut source = Source::connect(&self.own.clone().silent()).await?;
+        // The temporary server is closed to clients.
+        let reader = READER.create(&self.own, &[READ, "USAGE /*!80000 , CONNECTION_ADMIN */ ON *.*"]).await?;
+        let mut source = Source::connect(&reader).await?;
         // Only a database under its own name has its events.
         let notes = match part.table.is_none() && into == part.database {
             true => {
@@ -94,7 +102,9 @@ impl PartialRestore for Restorer {
 
     async fn clean_up(&self, primary: &Config) -> Result<(), EngineError> {
         let created = std::mem::take(&mut *self.created.lock().await);
-        Primary::connect(self.kind, &admin(self.kind, primary)).await?.remove(&created).await
+        let admin = admin(self.kind, primary);
+        Primary::connect(self.kind, &admin).await?.remove(&created).await?;
+        if self.kind == EngineKind::Mysql { MYSQL_LOADER.remove(&admin).await } else { Ok(()) }
     }
 }
 
@@ -131,15 +141,22 @@ impl Restorer {
 
     async fn load(&self, source: &mut Source, plan: &mut Plan, mut primary: Primary, config: &Config) -> Result<(), EngineError> {
         let mut created = self.created.lock().await;
-        let mut sink = Sink::connect(&primary.loader(config, &plan.into).await?, None).await?;
+        let mut login = primary.loader(config, &plan.into).await?;
+        let mut sink = Sink::connect(&login, None).await?;
         sink.run(&plan.create_staging()).await?;
+        if self.kind == EngineKind::Mysql {
+            login = MYSQL_LOADER.create(&login, &MYSQL_LOADS).await?;
+        }
+        let mut rows = Sink::connect(&login, None).await?;
+        rows.enter(STAGING).await?;
         plan.bind_to_target();
         let (existing, mut renames) = (copy::tables(&mut sink.session, &plan.into).await?, Vec::new());
         for table in &plan.tables {
             let name = qualified(&plan.into, &table.name);
             if table.storage != Storage::Sequence {
                 sink.enter(STAGING).await?;
-                plan.report.rows += source.copy_table(table, &mut sink).await?;
+                copy::create_table(table, &mut sink).await?;
+                plan.report.rows += source.copy_rows(table, &mut rows).await?;
                 renames.push(format!("{} TO {name}", qualified(STAGING, &table.name)));
             } else if !existing.contains(&table.name) {
                 // A column default does not follow a renamed sequence.

@@ -21,7 +21,7 @@ const ADOPT: &str = "adopt the data";
 const GIVE_BACK: &str = "undo the adoption";
 
 /// Everybody who is Regent's, the agent itself last.
-const OWN_ROLES: &str = "SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent(_replicas|_m[0-9]+)?$' \
+const OWN_ROLES: &str = "SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent(_check|_loaders|_load_[0-9a-f]{8}|_replicas|_m[0-9]+)?$' \
     ORDER BY rolname = 'regent', rolname = 'regent_replicas'";
 
 // === impl Postgres ===

@@ -1,5 +1,8 @@
 //! The comparison of a logical copy with its source: queries that give the same answer on both, across major versions.
 
+use std::collections::BTreeSet;
+
+use super::as_owner;
 use super::session::{Lease, Target, literal};
 use crate::error::EngineError;
 
@@ -59,8 +62,27 @@ pub(super) const REORDERED: &str = "\
 pub(super) struct Relation {
     pub(super) name: String,
     pub(super) is_table: bool,
+    is_catalog: bool,
     /// Returns one `digest`: the number of rows, a space, and the sum of their hashes.
     pub(super) query: String,
+}
+
+impl Relation {
+    /// Runs the query with the privileges of the relation's owner.
+    pub(super) async fn digest(&self, session: &mut Lease<'_>) -> Result<String, EngineError> {
+        if self.is_catalog {
+            return Ok(session.row(&self.query).await?.text("digest").to_owned());
+        }
+        as_owner::read(session, &self.query).await
+    }
+}
+
+/// The first object of `source` that `copy` lacks, or has with another definition.
+pub(super) async fn differing_definition(source: &mut Lease<'_>, copy: &mut Lease<'_>) -> Result<Option<String>, EngineError> {
+    let sql = definitions("true");
+    let (wanted, found) = tokio::try_join!(source.rows(&sql), copy.rows(&sql))?;
+    let found: BTreeSet<_> = found.iter().map(|row| (row.text("name"), row.text("digest"))).collect();
+    Ok(wanted.iter().find(|row| !found.contains(&(row.text("name"), row.text("digest")))).map(|row| row.text("name").to_owned()))
 }
 
 /// Sessions that print values exactly.
@@ -93,6 +115,7 @@ pub(super) async fn relations(session: &mut Lease<'_>, condition: &str) -> Resul
     let relations = rows.iter().map(|row| Relation {
         name: row.text("name").to_owned(),
         is_table: row.flag("is_table"),
+        is_catalog: false,
         query: digest(row.text("columns"), &format!("ONLY {} t", row.text("name"))),
     });
     Ok(relations.collect())
@@ -101,7 +124,7 @@ pub(super) async fn relations(session: &mut Lease<'_>, condition: &str) -> Resul
 /// A dump fills the holes of a sparse large object with zeros.
 pub(super) fn large_objects() -> Relation {
     let query = digest("loid, pageno, rtrim(data, '\\x00')", "pg_largeobject WHERE rtrim(data, '\\x00') <> ''");
-    Relation { name: "pg_largeobject".to_owned(), is_table: false, query }
+    Relation { name: "pg_largeobject".to_owned(), is_table: false, is_catalog: true, query }
 }
 
 /// `concat` calls the types' output functions. A cast could be a function of the user's.

@@ -10,9 +10,11 @@ use async_trait::async_trait;
 use regent_core::verify::{Key, Look, Piece, Seen, Table, Tables, Until};
 use tokio::sync::Mutex;
 
+use super::check_account;
 use super::session::{Call, PersistentConnection, Row, Target, identifier, literal};
+use crate::config::Secret;
 use crate::error::{EngineError, Fault};
-use crate::verify::{Contents, LOOK_AGAIN, STATEMENT, micros};
+use crate::verify::{ACCOUNT, Contents, LOOK_AGAIN, STATEMENT, micros};
 
 /// What users write into: ordinary tables, materialized views and large objects. What is not in the WAL differs by nature, and numbers
 /// of a sequence are kept back in advance.
@@ -37,6 +39,20 @@ const STAY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(
 /// What a new session costs the server, about.
 const SESSION: Duration = Duration::from_millis(5);
 
+/// Begins the transaction that reads a table. Where the server can, it refuses a view that has taken the table's name.
+const BEGIN: &str = "BEGIN READ ONLY; SELECT set_config('restrict_nonsystem_relation_kind', 'view, foreign-table', true) \
+    WHERE current_setting('restrict_nonsystem_relation_kind', true) IS NOT NULL";
+
+/// The session that a statement needs.
+#[derive(Clone, Copy)]
+enum Access<'a> {
+    Any,
+    /// The agent's account in this database, for system catalogs only.
+    Catalog(&'a str),
+    /// The read-only account in this database.
+    Rows(&'a str),
+}
+
 /// Reads a PostgreSQL server.
 pub(super) struct Reader {
     target: Target,
@@ -48,6 +64,7 @@ pub(super) struct Reader {
 
 struct Connection {
     database: String,
+    is_admin: bool,
     session: PersistentConnection,
     since: Instant,
     used: Instant,
@@ -65,34 +82,57 @@ struct Layout {
 impl Reader {
     /// `target`: the agent's own account.
     pub(super) fn new(target: Target) -> Self {
-        let target =
-            [("jit", "off"), ("enable_seqscan", "off"), ("max_parallel_workers_per_gather", "0"), ("lock_timeout", "200")]
-                .into_iter()
-                .fold(super::compare::exact(target), |target, (name, value)| target.with(name, value));
-        Self {
-            target: target.with("statement_timeout", &STATEMENT.as_millis().to_string()),
-            kept: Arc::default(),
-            worked_us: AtomicU64::new(0),
+        Self { target: for_scans(target), kept: Arc::default(), worked_us: AtomicU64::new(0) }
+    }
+
+    async fn connect(&self, call: Call, access: Access<'_>) -> Result<Connection, EngineError> {
+        let admin = |database| PersistentConnection::new(self.target.clone().in_database(database));
+        let (database, is_admin, session) = match access {
+            Access::Any => ("postgres", true, admin("postgres")),
+            Access::Catalog(database) => (database, true, admin(database)),
+            Access::Rows(database) => (database, false, self.connect_read_only(call, database).await?),
+        };
+        self.worked_us.fetch_add(micros(SESSION), Ordering::Relaxed);
+        Ok(Connection { database: database.to_owned(), is_admin, session, since: Instant::now(), used: Instant::now() })
+    }
+
+    async fn connect_read_only(&self, call: Call, database: &str) -> Result<PersistentConnection, EngineError> {
+        // The role may be missing, and then its privilege to connect.
+        let mut repairs = 0..2;
+        loop {
+            let login = self.target.unprivileged(ACCOUNT, &Secret::new(self.target.password().reveal()));
+            let session = PersistentConnection::new(for_scans(login.in_database(database)));
+            let Err(refused) = session.lock(call).await.map(drop) else { return Ok(session) };
+            // The connection limit of one database must not hold up the checks of the others.
+            if refused.fault == Fault::TooManyConnections && refused.detail.contains(&format!("for database \"{database}\"")) {
+                return Err(call.error(Fault::Server, refused.detail));
+            } else if repairs.next().is_none() {
+                return Err(refused);
+            }
+            check_account::repair(&self.target, database, refused, call).await?;
         }
     }
 
-    /// Runs statements in one database, or in any; the connection stays for the next piece.
-    async fn rows(&self, call: Call, database: Option<&str>, sql: &str) -> Result<Vec<Row>, EngineError> {
+    /// Runs statements; the connection stays for the next piece.
+    async fn rows(&self, call: Call, access: Access<'_>, sql: &str) -> Result<Vec<Row>, EngineError> {
         let mut kept = self.kept.lock().await;
-        let fits = |known: &Connection| database.is_none_or(|database| known.database == database);
-        let connection = kept.take().filter(fits).unwrap_or_else(|| {
-            let (database, now) = (database.unwrap_or("postgres").to_owned(), Instant::now());
-            let session = PersistentConnection::new(self.target.clone().in_database(&database));
-            self.worked_us.fetch_add(micros(SESSION), Ordering::Relaxed);
-            Connection { database, session, since: now, used: now }
-        });
-        let connection = kept.insert(connection);
+        let fits = |known: &Connection| match access {
+            Access::Any => true,
+            Access::Catalog(database) => known.is_admin && known.database == database,
+            Access::Rows(database) => !known.is_admin && known.database == database,
+        };
+        let mut connection = match kept.take().filter(fits) {
+            Some(connection) => connection,
+            None => Box::pin(self.connect(call, access)).await?,
+        };
         let mut session = connection.session.lock(call).await?;
         let begun = Instant::now();
         let result = session.rows(sql).await;
         drop(session);
         connection.used = Instant::now();
         self.worked_us.fetch_add(micros(begun.elapsed()), Ordering::Relaxed);
+        // An error may have left a transaction open.
+        *kept = result.is_ok().then_some(connection);
         result
     }
 
@@ -115,7 +155,7 @@ impl Reader {
             literal(from)
         );
         let pair = |row: &Row| (row.text("datname").to_owned(), row.text("version").to_owned());
-        Ok(self.rows(call, None, &sql).await?.iter().map(pair).collect())
+        Ok(self.rows(call, Access::Any, &sql).await?.iter().map(pair).collect())
     }
 
     async fn layout(&self, call: Call, table: &Table) -> Result<Option<Layout>, EngineError> {
@@ -128,7 +168,7 @@ impl Reader {
             schema = literal(&table.schema),
             name = literal(&table.name)
         );
-        let rows = self.rows(call, Some(&table.database), &sql).await?;
+        let rows = self.rows(call, Access::Rows(&table.database), &sql).await?;
         let Some(blocks) = rows.iter().find_map(|row| row.parse("blocks")) else { return Ok(None) };
         let values: Vec<String> = rows.iter().filter(|row| row.optional("attname").is_some()).map(value).collect();
         // In an array: a function takes a hundred arguments.
@@ -157,16 +197,16 @@ impl Reader {
         let within = bound.map(|bound| format!(" AND t.ctid <= {}", text(bound))).unwrap_or_default();
         let limit = most.map(|most| format!(" LIMIT {most}")).unwrap_or_default();
         let sql = format!(
-            "SELECT count(*)::text AS found, bit_xor(h)::text AS digest, max(at)::text AS last FROM \
-             (SELECT t.ctid AS at, {} AS h FROM {} WHERE t.ctid > {}{within}{limit}) p",
+            "{BEGIN}; SELECT count(*)::text AS found, bit_xor(h)::text AS digest, max(at)::text AS last FROM \
+             (SELECT t.ctid AS at, {} AS h FROM {} WHERE t.ctid > {}{within}{limit}) p; ROLLBACK",
             layout.hash,
             layout.from,
             text(after)
         );
         let begun = Instant::now();
-        let rows = self.rows(call, Some(&piece.table.database), &sql).await?;
+        let rows = self.rows(call, Access::Rows(&piece.table.database), &sql).await?;
         let read_us = micros(begun.elapsed());
-        let row = rows.first().ok_or_else(|| call.error(Fault::Server, "the server returned no row"))?;
+        let row = rows.last().ok_or_else(|| call.error(Fault::Server, "the server returned no row"))?;
         let found: u64 = row.parse("found").unwrap_or_default();
         let full = most.is_some_and(|most| found >= most);
         let until = if full { parse(row.text("last")) } else { bound };
@@ -195,7 +235,7 @@ impl Reader {
                 "SELECT count(*)::text AS left FROM {COMPARED}{behind}; \
                  SELECT n.nspname AS schema, c.relname AS name FROM {COMPARED}{behind} ORDER BY 1, 2 LIMIT {limit}"
             );
-            let rows = self.rows(call, Some(database), &sql).await?;
+            let rows = self.rows(call, Access::Catalog(database), &sql).await?;
             let table = |row: &Row| {
                 let (schema, name) = (row.optional("schema")?.to_owned(), row.text("name").to_owned());
                 Some(Table { database: database.clone(), schema, name })
@@ -225,7 +265,7 @@ impl Reader {
             result => result?,
         };
         let sql = "SELECT CASE WHEN NOT pg_is_in_recovery() THEN (pg_current_wal_insert_lsn() - '0/0')::text END AS position";
-        let rows = self.rows(call, None, sql).await?;
+        let rows = self.rows(call, Access::Any, sql).await?;
         let next: Option<u64> = rows.first().and_then(|row| row.parse("position"));
         look.position = next.map(|next| record_end(next).to_string()).unwrap_or_default();
         Ok(look)
@@ -235,8 +275,13 @@ impl Reader {
     async fn waiting(&self, call: Call) -> Result<Vec<String>, EngineError> {
         let sql =
             "SELECT concat(pid, ' ', backend_xid, ' ', xact_start) AS who FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-        Ok(self.rows(call, None, sql).await?.iter().map(|row| row.text("who").to_owned()).collect())
+        Ok(self.rows(call, Access::Catalog("postgres"), sql).await?.iter().map(|row| row.text("who").to_owned()).collect())
     }
+}
+
+fn for_scans(target: Target) -> Target {
+    let target = super::compare::exact(target).with("enable_seqscan", "off").with("lock_timeout", "200");
+    target.with("statement_timeout", &STATEMENT.as_millis().to_string())
 }
 
 /// A column's value as a number. By the output function of its type: a cast could be a function of the user's.
@@ -293,7 +338,7 @@ impl Contents for Reader {
         let call = Call::new("compare positions", deadline);
         let position: u64 =
             position.parse().map_err(|_| call.error(Fault::Server, format!("'{position}' is not a valid position")))?;
-        let rows = self.rows(call, None, "SELECT (pg_last_wal_replay_lsn() - '0/0')::text AS applied").await?;
+        let rows = self.rows(call, Access::Any, "SELECT (pg_last_wal_replay_lsn() - '0/0')::text AS applied").await?;
         Ok(rows.first().and_then(|row| row.parse::<u64>("applied")).is_some_and(|applied| applied >= position))
     }
 

@@ -10,7 +10,7 @@ use super::session::Call;
 use crate::error::EngineError;
 
 /// SQL condition on `pg_stat_activity` that selects applications.
-pub(super) const IS_CLIENT: &str = "backend_type = 'client backend' AND usename !~ '^regent(_m[0-9]+)?$'";
+pub(super) const IS_CLIENT: &str = "backend_type = 'client backend' AND usename !~ '^regent(_check|_m[0-9]+)?$'";
 
 /// Commits that still run after this are left to the shutdown. On a saturated machine the drain needs most of a second.
 const REPLY_GRACE: Duration = Duration::from_secs(2);

@@ -35,6 +35,11 @@ const HBA: &str = "\
 local  all              regent                              scram-sha-256
 host   all              regent            127.0.0.1/32      scram-sha-256
 host   all              regent            all               reject
+local  all              regent_check,+regent_loaders                scram-sha-256
+host   all              regent_check,+regent_loaders  127.0.0.1/32  scram-sha-256
+host   all              regent_check,+regent_loaders  all           reject
+local  regent_restore   all                                 reject
+host   regent_restore   all               all               reject
 host   replication      +regent_replicas  all               scram-sha-256
 host   postgres         +regent_replicas  all               scram-sha-256
 host   all              +regent_replicas  all               reject

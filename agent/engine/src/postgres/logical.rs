@@ -19,6 +19,7 @@ mod judge;
 mod note;
 mod shut;
 mod slots;
+mod subscription;
 mod take_over;
 mod traits;
 
@@ -29,7 +30,7 @@ pub use compare::Compared;
 pub use examine::Survey;
 use regent_core::MemberId;
 
-use super::session::{Call, Lease, Row, Target};
+use super::session::{Call, Lease, Row, TOOL_OPTIONS, Target};
 use super::{settings, tls};
 use crate::config::Config;
 use crate::error::EngineError;
@@ -86,19 +87,20 @@ impl Logical {
     }
 
     /// For libpq, which finds the data directory at `data`. A row that a policy hides is an error, and no row less.
-    fn conninfo(&self, database: &str, data: &Path) -> String {
+    fn conninfo(&self, database: &str, data: &Path, options: &str) -> String {
         let value = |text: &str| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"));
 
         format!(
             "host={} port={} user={} dbname={} passfile={} {} gssencmode=disable connect_timeout=5 keepalives_idle=5 \
              keepalives_interval=2 keepalives_count=5 \
-             options='-crow_security=off -cstatement_timeout=0 -cidle_in_transaction_session_timeout=0'",
+             options={}",
             value(&self.place.host),
             self.place.port,
             value(&self.place.login),
             value(database),
             value(&data.join(PASS_FILE).display().to_string()),
             tls::words(&self.config, 0, Some(MemberId::OUTSIDE), &crate::replication_tls::anchors_path(data, MemberId::OUTSIDE)),
+            value(&format!("{options}{TOOL_OPTIONS} -c row_security=off")),
         )
     }
 }

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use regent_supervisor::protocol::{Ask, Tool};
 
 use super::directory::{ask, run_tool};
-use super::session::{Call, identifier};
-use super::{Postgres, hba, settings, subscriptions};
+use super::session::{Call, TOOL_OPTIONS, identifier};
+use super::{Postgres, hba, settings, subscriptions, user_code};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::major_upgrade::{Ancestor, Lineage, MajorUpgrade};
@@ -57,6 +57,7 @@ impl MajorUpgrade for Postgres {
     async fn part(&self, deadline: Duration) -> Result<Lineage, EngineError> {
         self.promote(&SyncRule::none(), deadline).await?;
         self.in_each_database(Call::new(DOING, deadline), FOREIGN_OPTIONS).await?;
+        self.block_user_code(Call::new(DOING, deadline)).await?;
         let carried = self.carried(Call::new(DOING, deadline)).await?;
         let mut session = self.control.lock(Call::new(DOING, deadline)).await?;
         // The tool refuses data with slots, and nobody reads from these.
@@ -120,11 +121,13 @@ impl MajorUpgrade for Postgres {
             );
         }
         args.extend(["--old-options", "--new-options"].map(|option| format!("{option}={QUIET}")));
-        run_tool(host, DOING, Tool::PgUpgrade, args, Vec::new(), Vec::new(), LONG).await.map(drop)
+        let env = vec![("PGOPTIONS".to_owned(), format!("{TOOL_OPTIONS} -c idle_session_timeout=0"))];
+        run_tool(host, DOING, Tool::PgUpgrade, args, env, Vec::new(), LONG).await.map(drop)
     }
 
     async fn look_around(&self, deadline: Duration) -> Result<(), EngineError> {
         self.promote(&SyncRule::none(), deadline).await?;
+        self.in_each_database(Call::new(DOING, deadline), user_code::UNBLOCK).await?;
         self.sort_anew(Call::new("reindex for the new collation", deadline)).await?;
         // Before version 18 none come along, and without any the first queries read whole tables.
         self.in_each_database(Call::new("gather statistics", deadline), "SET default_statistics_target = 1; ANALYZE").await
@@ -141,6 +144,16 @@ impl MajorUpgrade for Postgres {
 }
 
 impl Postgres {
+    async fn block_user_code(&self, call: Call) -> Result<(), EngineError> {
+        for database in self.databases(call).await? {
+            let target = self.control.target().clone().in_database(&database);
+            user_code::block(&mut target.connect(call).await?)
+                .await
+                .map_err(|error| error.about(format!("database {database}")))?;
+        }
+        Ok(())
+    }
+
     /// See [`Lineage::carried`]. Also drops invalid databases, which `pg_upgrade` refuses and nobody can read.
     async fn carried(&self, call: Call) -> Result<Vec<(String, String)>, EngineError> {
         let mut session = self.control.lock(call).await?;

@@ -1,21 +1,21 @@
-//! Partial restore for PostgreSQL ([`crate::partial_restore`]): `pg_dump` on the temporary server, `psql` on the primary.
+//! Partial restore for PostgreSQL ([`crate::partial_restore`]): `pg_dump` on the temporary server, and a load into the primary.
 //!
-//! The part gets its new name on the temporary server. The script itself compares the copy, so a difference stops it before a table
-//! is committed or a database is renamed.
+//! The part gets its new name on the temporary server. The copy is compared before a table is committed or a database is renamed.
 
 mod database;
 mod dependencies;
+mod load;
 mod script;
 mod table;
 
 use std::time::Duration;
 
 use async_trait::async_trait;
-use regent_supervisor::protocol::FileContent;
-use script::Plan;
+use script::{Load, Plan, Source};
 
-use super::session::{Call, Lease, Target, identifier, literal};
-use super::{Postgres, compare, settings};
+use super::as_owner::{LOADER, drop_roles};
+use super::session::{Call, Lease, Target, ToolLogin, identifier, literal};
+use super::{Postgres, compare};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
@@ -65,6 +65,8 @@ impl PartialRestore for Postgres {
         for id in self.ask_in(&part.database, prepared).await? {
             self.ask_in(&part.database, &format!("ROLLBACK PREPARED {}", literal(&id))).await?;
         }
+        // The primary may lack these roles, and the copy must not inherit their privileges.
+        self.drop_task_roles(&format!("^(regent_check|{LOADER}[0-9a-f]{{8}})$")).await;
         let size = match &part.table {
             None => "SELECT pg_database_size(current_database()) AS name".to_owned(),
             Some(table) => {
@@ -98,37 +100,34 @@ impl PartialRestore for Postgres {
         if let Some(live) = &live {
             self.fit_tablespaces(live, &mut plan).await?;
         }
-        match to {
-            Destination::File(mut script) => plan.write(host, &self.config, &mut script).await?,
-            Destination::Primary(primary) if primary.dry_run => {}
-            Destination::Primary(primary) => {
+        let target = self.quietly_in(&plan.database);
+        let mut source = Source::connect(host, &self.config, &target).await?;
+        match (to, &live) {
+            (Destination::File(mut script), _) => plan.write(&mut source, &mut script).await?,
+            (Destination::Primary(primary), Some(live)) if !primary.dry_run => {
                 self.clean_up(primary.config).await?;
-                let database = if part.table.is_some() { &part.database } else { "postgres" };
-                plan.load(host, &self.config, &primary, database).await?;
+                match &plan.load {
+                    Load::Table(table) => Box::pin(table.run(&plan, &mut source, live, &primary)).await?,
+                    Load::Database { publish } => Box::pin(load::database(&plan, &mut source, live, publish)).await?,
+                }
             }
+            (Destination::Primary(_), _) => {}
         }
         Ok(plan.report)
     }
 
-    /// A table needs nothing, because it is loaded in one transaction.
     async fn clean_up(&self, primary: &Config) -> Result<(), EngineError> {
-        Self::new(primary.clone())?.ask_in("postgres", &format!("DROP DATABASE IF EXISTS {STAGING} WITH (FORCE)")).await.map(drop)
+        let live = Self::new(primary.clone())?;
+        let dropped = live.ask_in("postgres", &format!("DROP DATABASE IF EXISTS {STAGING} WITH (FORCE)")).await;
+        live.drop_task_roles(&format!("^{LOADER}[0-9a-f]{{8}}$")).await;
+        dropped.map(drop)
     }
 }
 
-/// How a tool gets in.
-pub(crate) fn way(config: &Config, name: &str, database: &str) -> (Vec<(String, String)>, FileContent) {
-    let path = config.run_dir.join(name);
-    let env = [
-        ("PGHOST", "127.0.0.1".to_owned()),
-        ("PGPORT", config.port.to_string()),
-        ("PGUSER", "regent".to_owned()),
-        ("PGDATABASE", database.to_owned()),
-        ("PGPASSFILE", path.display().to_string()),
-        ("PGOPTIONS", "-c statement_timeout=0 -c idle_session_timeout=0 -c default_transaction_read_only=off".to_owned()),
-    ];
-    let env = env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-    (env, FileContent { path, text: settings::pass_line("regent", &config.admin_password) })
+/// The agent's login for a client program.
+pub(crate) fn way(config: &Config, name: &str, database: &str) -> ToolLogin {
+    let target = Target::new("127.0.0.1", config.port, "regent", &config.admin_password);
+    target.in_database(database).for_tool(config.run_dir.join(name), "")
 }
 
 fn qualified(schema: &str, name: &str) -> String {
@@ -164,6 +163,13 @@ impl Postgres {
 
     async fn ask_in(&self, database: &str, sql: &str) -> Result<Vec<String>, EngineError> {
         names(&mut self.quietly_in(database).connect(Call::new(DOING, SHORT)).await?, sql).await
+    }
+
+    /// A user's function can keep its role from being dropped. That must not stop the restores of others.
+    async fn drop_task_roles(&self, pattern: &str) {
+        if let Err(error) = drop_roles(&self.quietly_in("postgres"), Call::new(DOING, SHORT), pattern).await {
+            tracing::warn!(%error, "Cannot drop a temporary role. The next partial restore tries again");
+        }
     }
 
     async fn fit_tablespaces(&self, live: &Self, plan: &mut Plan) -> Result<(), EngineError> {

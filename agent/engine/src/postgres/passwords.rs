@@ -7,7 +7,7 @@ use async_trait::async_trait;
 
 use super::renew::MEMBERS;
 use super::session::{Call, Lease, Target, identifier, literal};
-use super::{Postgres, settings};
+use super::{Postgres, check_account, settings};
 use crate::config::{Secret, replication_account};
 use crate::error::{EngineError, Fault};
 use crate::passwords::{self, Passwords};
@@ -24,7 +24,7 @@ impl Passwords for Postgres {
         let alter = |role: &str, password: &str| format!("ALTER ROLE {} PASSWORD {};", identifier(role), literal(password));
         // One batch is one transaction.
         let sql: String = members.iter().map(|row| alter(row.text("name"), to[1])).collect();
-        session.run(&(sql + &alter("regent", to[0]))).await
+        session.run(&(sql + &alter("regent", to[0]) + &check_account::set_password(to[0]))).await
     }
 
     async fn takes(&self, admin: &str, deadline: Duration) -> Result<bool, EngineError> {

@@ -3,7 +3,7 @@
 use regent_supervisor::protocol::Start;
 
 use super::session::{Lease, identifier, literal};
-use super::{Postgres, hba};
+use super::{Postgres, check_account, hba};
 use crate::config::Secret;
 use crate::error::EngineError;
 use crate::password_recovery::Renewal;
@@ -65,6 +65,7 @@ impl Postgres {
         let alter = |(role, password): &(String, &Secret)| {
             format!("ALTER ROLE {} LOGIN PASSWORD {} VALID UNTIL 'infinity';", identifier(role), literal(password.reveal()))
         };
-        session.run(&ended.chain(all.iter().map(alter)).collect::<String>()).await
+        let check = check_account::set_password(config.admin_password.reveal());
+        session.run(&ended.chain(all.iter().map(alter)).chain([check]).collect::<String>()).await
     }
 }

@@ -9,6 +9,7 @@
 //! No pool, and nothing prepared but what probes ask. A statement that missed its deadline leaves the wire in the middle of a message, so
 //! its connection is never used again; the *server* goes on executing it until its own `statement_timeout`.
 
+mod defaults;
 mod fault;
 mod lease;
 mod row;
@@ -20,9 +21,10 @@ use tokio::time::Instant;
 
 use crate::error::{EngineError, Fault};
 
+pub(crate) use defaults::TOOL_OPTIONS;
 pub(crate) use lease::{Lease, PersistentConnection};
 pub(crate) use row::Row;
-pub(crate) use target::Target;
+pub(crate) use target::{Target, ToolLogin};
 
 /// What is being done, and until when; each statement of a call shares it.
 #[derive(Clone, Copy, Debug)]

@@ -22,8 +22,16 @@ use crate::types::{Donor, SyncRule};
 const ANSWER: Duration = Duration::from_secs(3);
 
 /// Every table whose pages are in the WAL, with the parts of large values, which lie in tables of their own.
+///
+/// Planning a query would run the functions in a table's index expressions, so `scan` plans none on a user's table. `COPY` does
+/// not take a materialized view. `currtid2` reads one of its pages.
 const TABLES: &str = "\
-    SELECT format('%I.%I', n.nspname, c.relname) AS name FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+    SELECT name, CASE relkind WHEN 't' THEN 'SELECT count(*) FROM ' || name \
+        WHEN 'm' THEN format('SELECT count(currtid2(%1$L, concat(''('', page, '',1)'')::tid)) \
+            FROM generate_series(0, pg_relation_size(%1$L) / current_setting(''block_size'')::int - 1) page', name) \
+        ELSE format('COPY %s %s TO ''/dev/null''', name, (SELECT format('(%I)', attname) FROM pg_attribute WHERE attrelid = c.oid \
+            AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attlen < 0, attnum LIMIT 1)) END AS scan \
+    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, format('%I.%I', n.nspname, c.relname) name \
     WHERE c.relkind IN ('r', 'm', 't') AND c.relpersistence = 'p' AND c.relispopulated ORDER BY c.relpages DESC, c.oid";
 
 /// Each page is read, not an index in its place.
@@ -63,7 +71,7 @@ impl TemporaryOps for Postgres {
             let mut session = target.connect(call).await?;
             for table in session.rows(TABLES).await? {
                 let name = table.text("name");
-                match session.run(&format!("SELECT count(*) FROM ONLY {name}")).await {
+                match session.run(table.text("scan")).await {
                     Ok(()) => read += 1,
                     // A transaction that was open during the copy holds its lock here for good.
                     Err(error) if error.fault == Fault::Refused => tracing::warn!(name, database, "A locked table is not read"),

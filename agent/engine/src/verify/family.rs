@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use regent_core::EngineKind;
 use regent_core::verify::{Key, Look, Piece, Seen, Table, Tables, Until};
 
+use super::account::CheckAccount;
 use super::{STATEMENT, micros};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::column::{Column, Columns, DIGEST_VERSION, compare};
-use crate::mysql_family::session::{Call, PersistentConnection, Row, Session, SqlError, Target, identifier, literal};
+use crate::mysql_family::session::{Call, Row, Session, SqlError, Target, identifier, literal};
 
 /// Of the server, or of Regent: each server has its own.
 const OWN: &str = "'information_schema', 'performance_schema', 'mysql', 'sys', 'regent'";
@@ -25,7 +27,7 @@ const LOCKING: [&str; 2] = ["Aria", "MyISAM"];
 
 /// The connection, and what is the same for both servers.
 pub(super) struct Family {
-    kept: PersistentConnection,
+    pub(super) account: CheckAccount,
     /// The statement that sets the server's own limit for a SELECT.
     limit: fn(Duration) -> String,
     /// The position of all that is visible.
@@ -53,17 +55,17 @@ enum Absent {
 // === impl Family ===
 
 impl Family {
-    pub(super) fn new(target: Target, limit: fn(Duration) -> String, position: &'static str) -> Self {
-        Self { kept: PersistentConnection::new(target.silent().with_setup(&limit(STATEMENT))), limit, position }
+    pub(super) fn new(kind: EngineKind, admin: Target, limit: fn(Duration) -> String, position: &'static str) -> Self {
+        Self { account: CheckAccount::new(kind, admin, limit(STATEMENT)), limit, position }
     }
 
     pub(super) fn disconnect(&self) {
-        self.kept.disconnect();
+        self.account.disconnect();
     }
 
     /// The rows that a statement returns.
     pub(super) async fn rows(&self, call: &Call, sql: &str) -> Result<Vec<Row>, EngineError> {
-        Ok(self.kept.lock(call).await?.rows(call, sql).await?)
+        Ok(self.account.connection(call).await?.lock(call).await?.rows(call, sql).await?)
     }
 
     pub(super) async fn tables(&self, after: Option<&Table>, most: usize, deadline: Duration) -> Result<Tables, EngineError> {
@@ -87,7 +89,7 @@ impl Family {
         let listed = self.rows(&call, &sql).await;
         if listed.is_err() {
             // Its limit is still the long one.
-            self.kept.disconnect();
+            self.account.disconnect();
         }
         let rows = listed?;
         let version = rows.first().map(|row| row.text("version").to_owned()).unwrap_or_default();
@@ -102,7 +104,8 @@ impl Family {
 
     pub(super) async fn look(&self, piece: &Piece, deadline: Duration) -> Result<Look, EngineError> {
         let call = Call::new("compare rows", deadline);
-        let mut session = self.kept.lock(&call).await?;
+        let connection = self.account.connection(&call).await?;
+        let mut session = connection.lock(&call).await?;
         let mut look = match self.read(&mut session, &call, piece).await {
             Ok(look) => look,
             Err(Absent::Seen(seen)) => Look::new(seen),

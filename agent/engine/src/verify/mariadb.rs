@@ -4,12 +4,13 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use regent_core::EngineKind;
 use regent_core::verify::{Look, Piece, Table, Tables};
 
 use super::family::Family;
 use super::{Contents, LOOK_AGAIN};
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::session::{Call, Row, Target, literal};
+use crate::mysql_family::session::{Call, Row, Session, Target, literal};
 
 /// Reads a MariaDB server.
 pub(crate) struct Mariadb(Family);
@@ -23,12 +24,12 @@ impl Mariadb {
     /// `target`: the agent's own port and account.
     pub(crate) fn new(target: Target) -> Self {
         let limit = |limit: Duration| format!("SET SESSION max_statement_time = {}", limit.as_secs_f64());
-        Self(Family::new(target, limit, "@@GLOBAL.gtid_current_pos"))
+        Self(Family::new(EngineKind::Mariadb, target, limit, "@@GLOBAL.gtid_current_pos"))
     }
 
     /// Up to where the binlog is written, and up to where its transactions are seen.
-    async fn places(&self, call: &Call) -> Result<(BinlogOffset, BinlogOffset), EngineError> {
-        let rows = self.0.rows(call, "SHOW STATUS LIKE 'binlog_snapshot_%'; SHOW MASTER STATUS").await?;
+    async fn places(admin: &mut Session, call: &Call) -> Result<(BinlogOffset, BinlogOffset), EngineError> {
+        let rows = admin.rows(call, "SHOW STATUS LIKE 'binlog_snapshot_%'; SHOW MASTER STATUS").await?;
         let value = |name: &str| {
             let row = rows.iter().find(|row| row.text("Variable_name").eq_ignore_ascii_case(name));
             row.map(|row| row.text("Value").to_owned()).unwrap_or_default()
@@ -64,13 +65,14 @@ impl Contents for Mariadb {
 
     async fn settle(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("wait for commits", deadline);
-        let (end, mut seen) = self.places(&call).await?;
+        let mut admin = self.0.account.admin.connect(&call).await?;
+        let (end, mut seen) = Self::places(&mut admin, &call).await?;
         while seen < end {
             if call.left() < LOOK_AGAIN {
                 return Err(call.error(Fault::Timeout, "commits wait for an acknowledgement"));
             }
             tokio::time::sleep(LOOK_AGAIN).await;
-            seen = self.places(&call).await?.1;
+            seen = Self::places(&mut admin, &call).await?.1;
         }
         Ok(())
     }

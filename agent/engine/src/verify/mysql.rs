@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use regent_core::EngineKind;
 use regent_core::verify::{Look, Piece, Table, Tables};
 
 use super::family::Family;
@@ -21,7 +22,7 @@ impl Mysql {
     /// `target`: the agent's own port and account.
     pub(crate) fn new(target: Target) -> Self {
         let limit = |limit: Duration| format!("SET SESSION max_execution_time = {}", limit.as_millis());
-        Self(Family::new(target, limit, "@@GLOBAL.gtid_executed"))
+        Self(Family::new(EngineKind::Mysql, target, limit, "@@GLOBAL.gtid_executed"))
     }
 
     /// Transactions that have their number and are not over: among them are those that wait for an acknowledgement.

@@ -80,7 +80,7 @@ async fn a_changed_byte_on_a_standbys_disk_is_found_and_writes_give_no_false_ala
     assert_eq!(found, ["app.public.ids"], "the block's checksum is wrong");
 
     // As on a disk whose errors no checksum tells.
-    let blind = "ALTER ROLE regent SET ignore_checksum_failure = on";
+    let blind = "ALTER ROLE regent_check SET ignore_checksum_failure = on";
     sqlx::raw_sql(blind).execute(&mut admin).await.expect("a setting");
     until("a standby that reads the block", async || {
         theirs.disconnect();

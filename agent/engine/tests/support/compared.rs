@@ -61,6 +61,7 @@ pub(crate) async fn work(recipe: &'static Recipe, test: &str, [open, close]: [&s
     )
     .await;
     becomes(&mut replica, "SELECT COUNT(*) FROM ids", 7200).await;
+    cluster.engine(1).admit_clients(true, LONG).await.expect("open the replica to readers");
     let readers = [0, 1].map(|index| cluster.engine(index).contents().expect("a reader"));
     let [ours, theirs] = [&*readers[0], &*readers[1]];
 

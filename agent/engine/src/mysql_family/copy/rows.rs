@@ -1,7 +1,7 @@
 //! Streams the rows of one table as `INSERT` statements, in bounded memory.
 
 use super::sink::CURRENT;
-use super::{Sink, Table, scan, step};
+use super::{NO_VIEW, Sink, Table, scan, step};
 use crate::error::EngineError;
 use crate::mysql_family::column::{Column, Kind};
 use crate::mysql_family::json;
@@ -82,7 +82,7 @@ impl<'a> Plan<'a> {
         let large = columns.iter().filter(|column| column.kind == Kind::Large);
         let lengths: String = large.map(|column| format!(", IFNULL(LENGTH({}), 0)", column.exact())).collect();
         Self {
-            source: table.columns.source(&table.database, &table.name),
+            source: format!("{} {NO_VIEW}", table.columns.source(&table.database, &table.name)),
             insert: format!("INSERT INTO {} ({}) VALUES", identifier(&table.name), names.join(", ")),
             longest: format!("GREATEST(0, 0{lengths})"),
             columns,

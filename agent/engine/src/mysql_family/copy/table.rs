@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::create_table::CreateTable;
-use super::{names, qualified, rows, step};
+use super::{NO_VIEW, names, qualified, rows, step};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::column::{Column, Columns, Kind};
 use crate::mysql_family::session::{Row, Session, identifier, literal};
@@ -116,7 +116,10 @@ impl Table {
     ///
     /// In an empty table MySQL evaluates `DEFAULT` beside an aggregate, and MariaDB in a constant condition.
     async fn correct_float_default(&mut self, session: &mut Session, column: &Column) -> Result<(), EngineError> {
-        let (value, table) = (format!("DEFAULT({}) * 1e0", identifier(&column.name)), qualified(&self.database, &self.name));
+        let (value, table) = (
+            format!("DEFAULT({}) * 1e0", identifier(&column.name)),
+            format!("{} {NO_VIEW}", qualified(&self.database, &self.name)),
+        );
         let sql = format!(
             "SET @exact = NULL; SELECT {value} FROM {table} LIMIT 1; SELECT {value}, COUNT(*) FROM {table} WHERE FALSE; \
              SELECT NULL FROM {table} WHERE (@exact := {value}) <> 0 LIMIT 1; SELECT @exact"
@@ -132,8 +135,10 @@ impl Table {
     /// Reads the true labels and default from a temporary table with the same column.
     async fn correct_literals(&mut self, session: &mut Session, column: &Column, is_set: bool) -> Result<(), EngineError> {
         let name = identifier(&column.name);
-        let probe =
-            format!("CREATE TEMPORARY TABLE {PROBE} SELECT {name} FROM {} LIMIT 0", qualified(&self.database, &self.name));
+        let probe = format!(
+            "CREATE TEMPORARY TABLE {PROBE} SELECT {name} FROM {} {NO_VIEW} LIMIT 0",
+            qualified(&self.database, &self.name)
+        );
         let created = session.run(&step(), &format!("{probe}; INSERT INTO {PROBE} VALUES ()")).await;
         created.map_err(|failed| failed.error.about(format!("reading column {name} exactly needs CREATE TEMPORARY TABLES")))?;
         let is_text = !matches!(column.character_set.as_str(), "" | "binary");

@@ -58,6 +58,20 @@ impl Target {
         Self { way, ..Self::new(host, port, user, &config.replication_password) }
     }
 
+    /// The same server for another account, without this one's setup.
+    pub(crate) fn for_user(&self, user: &str, password: &Secret) -> Self {
+        Self {
+            options: self.options.clone().username(user),
+            password: password.clone(),
+            setup: SESSION.to_owned(),
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn password(&self) -> &Secret {
+        &self.password
+    }
+
     /// By a way that verifies the server, where there is one.
     pub(crate) fn by(self, way: Option<Tunnel>) -> Self {
         Self { way, ..self }

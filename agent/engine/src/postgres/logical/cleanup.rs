@@ -2,9 +2,11 @@
 
 use regent_core::logical::{Note, Stage};
 
+use super::super::as_owner::drop_roles;
 use super::super::session::{Call, Lease, identifier, literal};
 use super::shut::{end_sessions, moved, see_same, shut};
 use super::slots::{KEPT, drop_slots};
+use super::subscription::APPLIER;
 use super::{CONTROL, HOME, Logical, PASS_FILE, SHORT, guard, names, once, settings};
 use crate::error::EngineError;
 use crate::host::Host;
@@ -29,6 +31,11 @@ impl Logical {
             let mut session = target.connect(call).await?;
             session.run(&format!("ALTER SUBSCRIPTION {name} DISABLE; ALTER SUBSCRIPTION {name} SET (slot_name = NONE)")).await?;
             session.run(&format!("DROP SUBSCRIPTION {name}")).await?;
+        }
+        for row in
+            once(self.here(HOME), call, &format!("SELECT oid FROM pg_database WHERE datname = {}", literal(database))).await?
+        {
+            drop_roles(&self.here(HOME), call, &format!("^{APPLIER}{}$", row.text("oid"))).await?;
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ const DOING: &str = "compare the copy with the source server";
 const SCAN: Duration = Duration::from_secs(24 * 3600);
 /// Writers of a table wait at most this long for its lock to be granted, and as long again for the subscription.
 const HELD: Duration = Duration::from_millis(300);
-const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT";
+const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT";
 
 /// How far the comparison of one copy is.
 #[derive(Debug, Default)]
@@ -50,7 +50,7 @@ impl Logical {
         let call = Call::new(DOING, SHORT);
         let mut sessions =
             Sessions { there: there.connect(call).await?, here: here.connect(call).await?, holder: holder.connect(call).await? };
-        compared.difference = sessions.differing_definition().await?;
+        compared.difference = compare::differing_definition(&mut sessions.there, &mut sessions.here).await?;
         for table in compare::relations(&mut sessions.there, "relkind = 'r' AND relpersistence = 'p'").await? {
             if compared.difference.is_some() {
                 break;
@@ -70,7 +70,7 @@ impl Logical {
     }
 
     async fn is_equal(&self, sessions: &mut Sessions<'_>, table: &Relation) -> Result<bool, EngineError> {
-        if sessions.have_same_rows(&table.query).await? {
+        if sessions.have_same_rows(table).await? {
             return Ok(true);
         }
         sessions.allow(SHORT);
@@ -85,7 +85,7 @@ impl Logical {
         aligned.await.map_err(|error| {
             EngineError::new(DOING, Fault::Timeout, format!("too busy, and tried again later: {}", error.detail))
         })?;
-        sessions.have_same_rows(&format!("{}; COMMIT", table.query)).await
+        sessions.have_same_rows(table).await
     }
 
     async fn catch_up(&self, Sessions { there, here, .. }: &mut Sessions<'_>) -> Result<(), EngineError> {
@@ -102,20 +102,10 @@ impl Sessions<'_> {
         [&mut self.there, &mut self.here, &mut self.holder].into_iter().for_each(|session| session.go_on(Call::new(DOING, time)));
     }
 
-    async fn have_same_rows(&mut self, sql: &str) -> Result<bool, EngineError> {
+    /// Also ends the transactions that hold the snapshots.
+    async fn have_same_rows(&mut self, table: &Relation) -> Result<bool, EngineError> {
         self.allow(SCAN);
-
-        let (theirs, ours) = tokio::try_join!(self.there.row(sql), self.here.row(sql))?;
-        Ok(theirs.text("digest") == ours.text("digest"))
-    }
-
-    async fn differing_definition(&mut self) -> Result<Option<String>, EngineError> {
-        let sql = compare::definitions("true");
-        let (theirs, ours) = tokio::try_join!(self.there.rows(&sql), self.here.rows(&sql))?;
-        let ours: BTreeSet<_> = ours.iter().map(|row| (row.text("name"), row.text("digest"))).collect();
-        Ok(theirs
-            .iter()
-            .find(|row| !ours.contains(&(row.text("name"), row.text("digest"))))
-            .map(|row| row.text("name").to_owned()))
+        let (theirs, ours) = tokio::try_join!(table.digest(&mut self.there), table.digest(&mut self.here))?;
+        Ok(theirs == ours)
     }
 }

@@ -1,26 +1,24 @@
 //! Starts the copy of a database. Each attempt first cleans up after the previous one.
 //!
 //! ```text
-//!   there: publication, fingerprint ─► here: an empty database, roles ─► pg_dump ─► definitions and guards, in one transaction
+//!   there: publication, fingerprint ─► here: an empty database, roles ─► pg_dump ─► definitions by their owners, guards
 //!          ─► there: slots ─► here: subscription, which copies the rows
 //! ```
 
-use std::path::Path;
-
 use regent_core::logical::Note;
-use regent_supervisor::protocol::{Job, Tool};
+use regent_supervisor::protocol::Tool;
 
-use super::super::directory::run_job;
-use super::super::session::{Call, identifier, literal};
+use super::super::as_owner::{Archive, LOADER, RestoreTarget, drop_roles};
+use super::super::directory::run_tool;
+use super::super::session::{Call, identifier};
 use super::definitions::{self, IDENTIFIED, LOGGED};
 use super::examine::DATABASES;
 use super::{CONTROL, HOME, LONG, Logical, SHORT, guard, names, once, patient};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::postgres::partial_restore::way;
 
 /// The definitions on their way, in the run directory.
-const DUMP_FILE: &str = "move-in.sql";
+const DUMP_FILE: &str = "move-in.dump";
 
 /// The database in which Regent's own sessions are cannot be dropped: it is made as `initdb` has left it.
 const EMPTY_HOME: &str = "DO $$ DECLARE step text; BEGIN FOR step IN \
@@ -43,7 +41,7 @@ impl Logical {
         let print = self.publish(database).await?;
         self.create(database).await?;
         self.mirror_accounts(note, Some(database), Call::new("copy the roles", SHORT)).await?;
-        self.define(host, database).await?;
+        Box::pin(self.define(host, database)).await?;
         self.subscribe(database).await?;
         Ok(print)
     }
@@ -55,7 +53,8 @@ impl Logical {
     pub async fn remove(&self, database: &str) -> Result<(), EngineError> {
         let drop = format!("DROP DATABASE IF EXISTS {} WITH (FORCE)", identifier(database));
         let sql = if database == HOME { EMPTY_HOME } else { &drop };
-        once(patient(self.here(HOME), LONG), Call::new("remove a copy", LONG), sql).await.map(|_| ())
+        once(patient(self.here(HOME), LONG), Call::new("remove a copy", LONG), sql).await?;
+        drop_roles(&self.here(HOME), Call::new("remove a copy", SHORT), &format!("^{LOADER}[0-9a-f]{{8}}$")).await
     }
 
     fn marks(&self) -> String {
@@ -86,49 +85,20 @@ impl Logical {
     }
 
     async fn define(&self, host: &dyn Host, database: &str) -> Result<(), EngineError> {
-        let file = self.config.run_dir.join(DUMP_FILE);
-        let job = |tool, args: &[&str], (env, secrets), stdin: Option<&Path>| Job::Tool {
-            tool,
-            args: args.iter().map(|arg| (*arg).to_owned()).collect(),
-            env,
-            secrets,
-            stdin: stdin.map(Path::to_owned),
-            stdout: stdin.is_none().then(|| file.clone()),
-            timeout_ms: LONG.as_secs() * 1000,
-        };
-        let source = format!("--dbname={}", self.conninfo(database, &self.config.data_dir));
-        let left_out = ["--no-publications", "--no-subscriptions", "--no-tablespaces", "--exclude-schema=regent_move_in*"];
-        let dump = [&["--no-password", "--schema-only", "--lock-wait-timeout=10000", &source][..], &left_out].concat();
-        run_job(host, "dump the schema", job(Tool::PgDump, &dump, (Vec::new(), Vec::new()), None), LONG + SHORT).await?;
+        let (there, call) = (self.there(database), Call::new("copy the schema", LONG * 3));
+        let to = RestoreTarget { admin: patient(self.here(database), LONG), is_live: false };
+        let (mut source, mut admin) = (there.connect(call).await?, to.admin.connect(call).await?);
+        let file = self.config.run_dir.join(DUMP_FILE).display().to_string();
+        let from = format!("--dbname={}", self.conninfo(database, &self.config.data_dir, &source.default_options().await?));
+        let dump = ["--no-password", "--schema-only", "--format=custom", "--lock-wait-timeout=10000", "--file", &file, &from];
+        let left_out = ["--no-publications", "--no-subscriptions", "--exclude-schema=regent_move_in*"];
+        let args = dump.into_iter().chain(left_out).map(str::to_owned).collect();
+        run_tool(host, "dump the schema", Tool::PgDump, args, Vec::new(), Vec::new(), LONG).await?;
 
-        let first = "--command=SET session_replication_role = replica";
-        let last = format!("--command=SET search_path = pg_catalog; {}; {}", self.marks(), guard::statements(&self.name));
-        let load =
-            ["--no-password", "--no-psqlrc", "--quiet", "--output=/dev/null", "--set=ON_ERROR_STOP=1", "--single-transaction"];
-        let load = [&load[..], &[first, "--file=-", &last]].concat();
-        let (env, secret) = way(&self.config, "move-in.pgpass", database);
-        run_job(host, "load the schema", job(Tool::Psql, &load, (env, vec![secret]), Some(&file)), LONG + SHORT).await.map(|_| ())
-    }
-
-    async fn subscribe(&self, database: &str) -> Result<(), EngineError> {
-        let slot = literal(&self.make_slots(database).await?);
-        let here = self.here(database);
-        let mut session = here.connect(Call::new("subscribe to the source server", SHORT)).await?;
-        // People's checks and triggers run as the tables' owners where that can be: not where policies or rights keep those out.
-        let keeps_out = definitions::named(
-            "c.relkind = 'r' AND (c.relforcerowsecurity OR EXISTS (SELECT FROM unnest('{SELECT,INSERT,UPDATE,DELETE,TRUNCATE}'::text[]) may \
-             WHERE NOT has_table_privilege(c.relowner, c.oid, may)))",
-        );
-        let as_regent = session.major() >= Some(16) && !session.rows(&keeps_out).await?.is_empty();
-        let as_regent = if as_regent { ", run_as_owner = true" } else { "" };
-        // After an error it would begin again ten times a second.
-        let options = format!(
-            "slot_name = {slot}, create_slot = false, synchronous_commit = off, streaming = off, disable_on_error = true"
-        );
-        // It goes to all members, whose servers each run in a data directory of their own.
-        let (name, conninfo) = (&self.name, literal(&self.conninfo(database, Path::new(""))));
-        session
-            .run(&format!("CREATE SUBSCRIPTION {name} CONNECTION {conninfo} PUBLICATION {name} WITH ({options}{as_regent})"))
-            .await
+        let mut archive = Archive::open((host, &self.config.run_dir), &mut admin, file, LONG).await?;
+        archive.options.push("--no-tablespaces".to_owned());
+        admin.run(&format!("{}; {}", self.marks(), guard::of_definitions(&self.name))).await?;
+        archive.restore(&mut source, &to, &archive.toc.all()).await?;
+        admin.run(&guard::of_rows(&self.name)).await
     }
 }

@@ -127,7 +127,12 @@ impl Logical {
         database.definitions = session.row(&definitions::print(&self.name)).await?.text("print").to_owned();
         database.behind = self.behind(&mut session).await?;
         let marks = format!("{}.marks", self.name);
-        if !session.rows(&format!("SELECT WHERE to_regclass('{marks}') IS NOT NULL")).await?.is_empty() {
+        // The owner of the database could have created a schema of that name.
+        let is_ours = format!(
+            "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = to_regclass('{marks}') \
+             AND pg_get_userbyid(nspowner) = current_user"
+        );
+        if !session.rows(&is_ours).await?.is_empty() {
             database.last_mark =
                 session.row(&format!("SELECT coalesce(max(number), 0) AS last FROM {marks}")).await?.parse("last");
         }

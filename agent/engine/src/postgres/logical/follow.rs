@@ -48,7 +48,7 @@ impl Logical {
                 (self.there(database), self.here(database), Call::new("replicate from the source server", SHORT));
             let (mut there, mut here) = (there.connect(call).await?, here.connect(call).await?);
             self.mark(&mut there).await?;
-            copy_sequences(&mut there, &mut here).await?;
+            copy_used_sequences(&mut there, &mut here).await?;
         }
         self.mirror_accounts(note, None, Call::new("copy the roles", SHORT)).await
     }
@@ -102,7 +102,16 @@ impl Logical {
     }
 }
 
-/// Only the sequence itself tells a value that was set and never taken.
+/// Reads them by OID, because a client of the source can put a view under a sequence's name.
+async fn copy_used_sequences(there: &mut Lease<'_>, here: &mut Lease<'_>) -> Result<(), EngineError> {
+    let steps = format!(
+        "SELECT format('SELECT setval(%L, %L);', c.oid::regclass, pg_sequence_last_value(c.oid)) AS name FROM {} AND c.relkind = 'S'",
+        definitions::relations()
+    );
+    here.run(&names(there, &steps).await?.concat()).await
+}
+
+/// Only the sequence itself tells a value that was set and never taken. The source must be closed to its clients.
 pub(super) async fn copy_sequences(there: &mut Lease<'_>, here: &mut Lease<'_>) -> Result<(), EngineError> {
     let sequences = names(there, &definitions::named("c.relkind = 'S'")).await?;
     if sequences.is_empty() {

@@ -9,8 +9,8 @@ use super::note::NOTE;
 /// Of triggers and the event trigger.
 pub(super) const NAME: &str = "regent_move_in";
 
-/// Statements for a database that has its definitions; `schema` is there.
-pub(super) fn statements(schema: &str) -> String {
+/// Statements that reject DDL in an empty database; `schema` is there.
+pub(super) fn of_definitions(schema: &str) -> String {
     let refusal = format!(
         "IF {NOTE}::jsonb -> 'stage' <@ '{}' THEN RAISE read_only_sql_transaction USING \
          MESSAGE = 'this cluster moves in, and the old server takes the writes', HINT = 'regentctl take-over ends that.'; END IF",
@@ -20,8 +20,14 @@ pub(super) fn statements(schema: &str) -> String {
     format!(
         "CREATE FUNCTION {schema}.no_rows() RETURNS trigger {plpgsql} AS $$ BEGIN {refusal}; RETURN NULL; END $$; \
          CREATE FUNCTION {schema}.no_definitions() RETURNS event_trigger {plpgsql} AS $$ BEGIN {refusal}; END $$; \
-         CREATE EVENT TRIGGER {NAME} ON ddl_command_start EXECUTE FUNCTION {schema}.no_definitions(); \
-         DO $$ DECLARE t regclass; BEGIN FOR t IN SELECT c.oid FROM {} AND c.relkind IN ('r', 'p') LOOP \
+         CREATE EVENT TRIGGER {NAME} ON ddl_command_start EXECUTE FUNCTION {schema}.no_definitions()"
+    )
+}
+
+/// A statement that rejects writes to the tables, once they exist.
+pub(super) fn of_rows(schema: &str) -> String {
+    format!(
+        "DO $$ DECLARE t regclass; BEGIN FOR t IN SELECT c.oid FROM {} AND c.relkind IN ('r', 'p') LOOP \
          EXECUTE format('CREATE TRIGGER {NAME} BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s \
          EXECUTE FUNCTION {schema}.no_rows()', t); END LOOP; END $$",
         relations()

@@ -10,7 +10,8 @@ use std::time::Duration;
 use regent_core::logical::{Note, Stage};
 use tokio::time::Instant;
 
-use super::super::session::{Call, Lease, Target};
+use super::super::as_owner;
+use super::super::session::{Call, Lease, Target, literal};
 use super::examine::DATABASES;
 use super::follow::copy_sequences;
 use super::shut::{moved, see_same, shut};
@@ -24,9 +25,9 @@ const CLOSED: Duration = Duration::from_secs(5);
 /// Longest search for the highest numbers that tables hold.
 const COUNTS: Duration = Duration::from_secs(3600);
 
-/// For each sequence that counts upwards, and each column that it fills: a statement that takes it beyond all that the column holds.
-const BEYOND: &str = "SELECT format('SELECT setval(%L, top) FROM (SELECT max(%I) AS top FROM %s) t, %1$s s WHERE top >= s.last_value', \
-     seqrelid::regclass, attname, attrelid::regclass) AS name FROM pg_sequence, LATERAL ( \
+/// For each `sequence` that counts upwards, and each column that it fills: a query for the `highest` value of that column.
+const FILLED: &str = "SELECT seqrelid::regclass AS sequence, \
+     format('SELECT max(%I)::text FROM %s', attname, attrelid::regclass) AS highest FROM pg_sequence, LATERAL ( \
      SELECT refobjid, refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = seqrelid AND deptype IN ('a', 'i') \
      UNION SELECT adrelid, adnum FROM pg_depend JOIN pg_attrdef d ON d.oid = objid WHERE classid = 'pg_attrdef'::regclass \
      AND refclassid = 'pg_class'::regclass AND refobjid = seqrelid) filled (rel, number) \
@@ -92,8 +93,12 @@ impl Logical {
             let target = patient(self.here(database), COUNTS);
             let mut session = target.connect(call).await?;
             self.stop(&mut session).await?;
-            for step in names(&mut session, BEYOND).await? {
-                session.run(&step).await?;
+            for row in session.rows(FILLED).await? {
+                let Ok(top) = as_owner::read(&mut session, row.text("highest")).await?.parse::<i64>() else { continue };
+                let sequence = row.text("sequence");
+                session
+                    .run(&format!("SELECT setval({}, '{top}') FROM {sequence} WHERE {top} >= last_value", literal(sequence)))
+                    .await?;
             }
         }
         self.swap(note, Note { lost: true, ..note.at(Stage::Taken) }).await

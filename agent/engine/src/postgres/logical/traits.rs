@@ -85,7 +85,8 @@ pub(super) async fn incomparable(session: &mut Lease<'_>) -> Result<Vec<String>,
     );
     let mut found = Vec::new();
     for row in session.rows(&types).await? {
-        match session.run(&format!("SELECT DISTINCT NULL::{} WHERE false", row.text("type"))).await {
+        // Planning the query would evaluate the checks of a domain.
+        match session.run(&format!("PREPARE probe AS SELECT DISTINCT NULL::{}; DEALLOCATE probe", row.text("type"))).await {
             Err(error) if error.sqlstate() == Some("42883") => found.push(row.text("columns").to_owned()),
             other => other?,
         }

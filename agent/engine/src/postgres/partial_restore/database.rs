@@ -1,6 +1,6 @@
 //! The plan for a whole database.
 
-use super::script::{Plan, Step};
+use super::script::{Load, Plan, Step};
 use super::{DOING, LONG, check_roles, names};
 use crate::error::EngineError;
 use crate::partial_restore::STAGING;
@@ -18,26 +18,22 @@ const ROLES: &str = "SELECT DISTINCT pg_get_userbyid(refobjid) AS name FROM pg_s
 
 pub(super) async fn plan(source: &Postgres, live: Option<&Postgres>, database: &str, into: &str) -> Result<Plan, EngineError> {
     let name = if live.is_some() { STAGING } else { into };
-    // A template could not be dropped after a failed load.
-    let flag = format!("SELECT datistemplate::text AS name FROM pg_database WHERE datname = {}", literal(database));
-    let is_template = source.ask_in(database, &flag).await?.concat();
+    let properties = format!(
+        "SELECT format('IS_TEMPLATE %s CONNECTION LIMIT %s', datistemplate::text, datconnlimit) AS name FROM pg_database WHERE datname = {}",
+        literal(database)
+    );
+    let properties = source.ask_in(database, &properties).await?.concat();
+    let publish = format!("ALTER DATABASE {STAGING} RENAME TO {0}; ALTER DATABASE {0} {properties}", identifier(into));
     if name != database {
         rename(source, database, name, live.is_some()).await?;
     }
-    let (target, mut plan) = (source.quietly_in(name), Plan::of(name));
+    let (target, mut plan) = (source.quietly_in(name), Plan::of(name, Load::Database { publish }));
     let mut session = target.connect(Call::new(DOING, LONG)).await?;
     check_roles(live, names(&mut session, ROLES).await?).await?;
     plan.report.left_out = names(&mut session, LEFT_OUT).await?;
     plan.report.shared = names(&mut session, SHARED).await?;
     plan.steps.push(Step::Dump(vec!["--create".to_owned()]));
     plan.check_rows(&mut session, "true", Some(compare::large_objects())).await?;
-    if live.is_some() {
-        plan.check_definitions(&mut session, "true").await?;
-        plan.steps.push(Step::Sql(format!(
-            "\\connect postgres\nSET client_encoding = 'UTF8';\nALTER DATABASE {STAGING} RENAME TO {0};\nALTER DATABASE {0} IS_TEMPLATE {is_template};\n",
-            identifier(into)
-        )));
-    }
     Ok(plan)
 }
 
@@ -49,7 +45,10 @@ async fn rename(source: &Postgres, database: &str, name: &str, is_staged: bool) 
         format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = {}", literal(database)),
         format!("ALTER DATABASE {} RENAME TO {}", identifier(database), identifier(name)),
     ];
-    for statement in statements.into_iter().chain(is_staged.then(|| format!("ALTER DATABASE {STAGING} IS_TEMPLATE false"))) {
+    // A template could not be dropped after a failed load, and a limit could keep the owners out.
+    for statement in
+        statements.into_iter().chain(is_staged.then(|| format!("ALTER DATABASE {STAGING} IS_TEMPLATE false CONNECTION LIMIT -1")))
+    {
         source.ask_in(other, &statement).await?;
     }
     Ok(())

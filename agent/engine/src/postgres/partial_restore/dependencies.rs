@@ -1,13 +1,10 @@
 //! The objects of a database and their dependencies, as `pg_depend` has them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::error::EngineError;
+use crate::postgres::as_owner::{Id, Ids};
 use crate::postgres::session::{Lease, Row};
-
-/// The OID of a catalog, and of a row in it.
-pub(super) type Id = (u32, u32);
-pub(super) type Ids = BTreeSet<Id>;
 
 const OBJECTS: &str = "SELECT classid, objid, type, identity FROM (SELECT classid, objid FROM pg_depend WHERE objid >= 16384 \
     UNION SELECT tableoid, oid FROM pg_namespace UNION SELECT tableoid, oid FROM pg_extension) o, pg_identify_object(classid, objid, 0)";

@@ -1,6 +1,5 @@
 //! The SQL script of a partial restore: its steps, and the programs that write and load it.
 
-use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
@@ -8,27 +7,38 @@ use regent_supervisor::protocol::{Ask, FileContent, Job, Tool};
 use regent_sys::fs::{OpenOptions, open_fifo};
 use tokio::net::unix::pipe;
 
-use super::dependencies::Ids;
-use super::{DOING, LONG, SHORT, names, way};
+use super::load::TableLoad;
+use super::{DOING, LONG, SHORT, names};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::partial_restore::{FIFO, Primary, Report, Script};
+use crate::postgres::as_owner::{Archive, Ids};
 use crate::postgres::compare;
 use crate::postgres::compare::{Relation, assertion, exact_script};
 use crate::postgres::directory::run_job;
-use crate::postgres::session::{Lease, literal};
+use crate::postgres::session::{Call, Lease, Target, ToolLogin, literal};
 
 const BUFFER: usize = 256 << 10;
 
-#[derive(Default)]
 pub(super) struct Plan {
     /// On the temporary server.
     pub(super) database: String,
     /// For every run of `pg_dump`.
     pub(super) options: Vec<String>,
     pub(super) steps: Vec<Step>,
+    /// What the relations hold in the backup.
+    pub(super) digests: Vec<(Relation, String)>,
+    pub(super) load: Load,
     pub(super) report: Report,
+}
+
+/// How the part is loaded into the primary.
+pub(super) enum Load {
+    /// By the script, in a session of the table's owner.
+    Table(TableLoad),
+    /// From an archive. `publish` gives the database its name.
+    Database { publish: String },
 }
 
 pub(super) enum Step {
@@ -40,9 +50,9 @@ pub(super) enum Step {
 }
 
 impl Plan {
-    pub(super) fn of(database: &str) -> Self {
+    pub(super) fn of(database: &str, load: Load) -> Self {
         let options = ["--no-password", "--no-publications", "--no-subscriptions", "--strict-names"].map(str::to_owned).to_vec();
-        Self { database: database.to_owned(), options, ..Self::default() }
+        Self { database: database.to_owned(), options, steps: Vec::new(), digests: Vec::new(), load, report: Report::default() }
     }
 
     /// Adds a check that the relations which meet `condition` hold what they hold in `session`.
@@ -53,17 +63,19 @@ impl Plan {
         more: Option<Relation>,
     ) -> Result<(), EngineError> {
         let mut sql = exact_script();
-        for Relation { name, is_table, query } in compare::relations(session, condition).await?.into_iter().chain(more) {
-            let digest = session.row(&query).await.map_err(|error| error.about(&name))?.text("digest").to_owned();
+        for relation in compare::relations(session, condition).await?.into_iter().chain(more) {
+            let Relation { name, query, .. } = &relation;
+            let digest = relation.digest(session).await.map_err(|error| error.about(name))?;
             sql += &assertion(&format!(
                 "SELECT {} WHERE ({query}) <> {}",
                 literal(&format!("the rows of {name}")),
                 literal(&digest)
             ));
-            if is_table {
+            if relation.is_table {
                 self.report.tables += 1;
                 self.report.rows += digest.split(' ').next().and_then(|count| count.parse().ok()).unwrap_or(0);
             }
+            self.digests.push((relation, digest));
         }
         self.steps.push(Step::Sql(sql));
         self.report.left_out.extend(names(session, &not_dumped(condition)).await?);
@@ -83,15 +95,13 @@ impl Plan {
         Ok(())
     }
 
-    /// `host` and `config` are the temporary server's.
-    pub(super) async fn write(&self, host: &dyn Host, config: &Config, script: &mut Script<'_>) -> Result<(), EngineError> {
-        let tools = Tools { host, config, database: &self.database };
+    pub(super) async fn write(&self, source: &mut Source<'_>, script: &mut Script<'_>) -> Result<(), EngineError> {
         for step in &self.steps {
             match step {
                 Step::Sql(sql) => script.write(sql).await?,
-                Step::Dump(args) => tools.run(Tool::PgDump, [&self.options[..], args].concat(), None, script).await?,
+                Step::Dump(args) => source.run(Tool::PgDump, [&self.options[..], args].concat(), None, script).await?,
                 Step::Definitions(ids) if ids.is_empty() => {}
-                Step::Definitions(ids) => tools.definitions(ids, script).await?,
+                Step::Definitions(ids) => source.definitions(ids, script).await?,
             }
         }
         Ok(())
@@ -100,27 +110,20 @@ impl Plan {
     /// Has `psql` run the script in a database of the primary.
     pub(super) async fn load(
         &self,
-        host: &dyn Host,
-        config: &Config,
+        source: &mut Source<'_>,
         primary: &Primary<'_>,
-        database: &str,
+        (env, secret): ToolLogin,
     ) -> Result<(), EngineError> {
         let fifo = primary.loader_dir.join(FIFO);
         let mut pipe = open_fifo(&fifo, OpenOptions::new().read(true).write(true))
             .and_then(pipe::Sender::from_file)
             .map_err(|error| broken(&error))?;
-        let (mut env, secret) =
-            way(&Config { run_dir: primary.loader_dir.to_owned(), ..primary.config.clone() }, "part.pgpass", database);
-        for (_, options) in env.iter_mut().filter(|(name, _)| name == "PGOPTIONS") {
-            // An event trigger of the user's would write outside the target.
-            options.push_str(" -c session_replication_role=replica -c idle_in_transaction_session_timeout=0");
-        }
         let args = ["--no-password", "--no-psqlrc", "--quiet", "--output=/dev/null", "--set=ON_ERROR_STOP=1"].map(str::to_owned);
         let loaded =
             run_job(primary.loader, "load the copy", job(Tool::Psql, args.into(), (env, vec![secret]), [Some(fifo), None]), LONG);
         let written = async {
             let mut script = Script(&mut pipe);
-            self.write(host, config, &mut script).await?;
+            self.write(source, &mut script).await?;
             // The pipe stays open, so a script that breaks off never looks complete.
             script.write("\\quit\n").await
         };
@@ -147,36 +150,50 @@ fn not_dumped(condition: &str) -> String {
         .join(" UNION ALL ")
 }
 
-/// The client programs of the temporary server.
-struct Tools<'a> {
+/// One database of the temporary server, with the server's client programs.
+pub(super) struct Source<'a> {
     host: &'a dyn Host,
     config: &'a Config,
-    database: &'a str,
+    login: ToolLogin,
+    pub(super) session: Lease<'a>,
 }
 
-impl Tools<'_> {
-    async fn definitions(&self, ids: &Ids, script: &mut Script<'_>) -> Result<(), EngineError> {
-        let archive = self.config.data_dir.join("regent_schema.dump").display().to_string();
-        let args = |all: &[&str]| all.iter().map(|arg| (*arg).to_owned()).collect();
-        self.run(Tool::PgDump, args(&["--no-password", "--schema-only", "--format=custom", "--file", &archive]), None, script)
-            .await?;
-        let mut contents = Vec::new();
-        self.run(Tool::PgRestore, args(&["--list", "--verbose", &archive]), None, &mut Script(&mut contents)).await?;
-        let list =
-            FileContent { path: self.config.run_dir.join("part.list"), text: select(&String::from_utf8_lossy(&contents), ids) };
-        self.run(Tool::PgRestore, args(&["--file=-", "--use-list", &list.path.to_string_lossy(), &archive]), Some(list), script)
-            .await
+impl<'a> Source<'a> {
+    pub(super) async fn connect(host: &'a dyn Host, config: &'a Config, target: &'a Target) -> Result<Self, EngineError> {
+        let mut session = target.connect(Call::new(DOING, LONG)).await?;
+        let login = target.for_tool(config.run_dir.join("part.pgpass"), &session.default_options().await?);
+        Ok(Self { host, config, login, session })
+    }
+
+    /// Dumps the database into its own data directory. `contents` is one more argument for `pg_dump`.
+    pub(super) async fn archive(&mut self, options: &[String], contents: &str) -> Result<Archive<'a>, EngineError> {
+        let file = self.config.data_dir.join("regent_part.dump").display().to_string();
+        let args =
+            [options, &["--no-password", "--no-sync", "--format=custom", contents, "--file", &file].map(str::to_owned)].concat();
+        let (env, secret) = self.login.clone();
+        run_job(self.host, "dump the backup", job(Tool::PgDump, args, (env, vec![secret]), [None, None]), LONG).await?;
+        let mut archive = Archive::open((self.host, &self.config.run_dir), &mut self.session, file, LONG).await?;
+        // `pg_dump` ignores this option for an archive.
+        archive.options.extend(options.iter().find(|option| *option == "--no-tablespaces").cloned());
+        Ok(archive)
+    }
+
+    async fn definitions(&mut self, ids: &Ids, script: &mut Script<'_>) -> Result<(), EngineError> {
+        let archive = self.archive(&[], "--schema-only").await?;
+        let list = archive.list(&archive.toc.select(ids));
+        let args = ["--file=-", "--use-list", &list.path.to_string_lossy(), &archive.file].map(str::to_owned).into();
+        self.run(Tool::PgRestore, args, Some(list), script).await
     }
 
     /// Appends a program's output to the script.
     async fn run(
-        &self,
+        &mut self,
         tool: Tool,
         args: Vec<String>,
         input: Option<FileContent>,
         script: &mut Script<'_>,
     ) -> Result<(), EngineError> {
-        let ((env, secret), fifo) = (way(self.config, "part.pgpass", self.database), self.config.run_dir.join(FIFO));
+        let ((env, secret), fifo) = (self.login.clone(), self.config.run_dir.join(FIFO));
         // Open for writing too, so that only the end of the job means that all was written.
         let pipe = open_fifo(&fifo, OpenOptions::new().read(true).write(true))
             .and_then(pipe::Receiver::from_file)
@@ -210,38 +227,4 @@ fn job(tool: Tool, args: Vec<String>, (env, secrets): Login, [stdin, stdout]: [O
 
 fn broken(error: &std::io::Error) -> EngineError {
     EngineError::new(DOING, Fault::Tool, format!("cannot use the pipe: {error}"))
-}
-
-/// From `pg_restore --list --verbose`: the entries for `ids`, with their comments and privileges, which have no OID.
-fn select(contents: &str, ids: &Ids) -> String {
-    let numbers = |text: &str| -> Vec<u32> {
-        text.split([';', ' ']).filter(|word| !word.is_empty()).map_while(|word| word.parse().ok()).collect()
-    };
-    let (mut chosen, mut list, mut last) = (BTreeSet::new(), String::new(), Vec::new());
-    for line in contents.lines() {
-        let depends = line.strip_prefix(";\tdepends on:").map(numbers);
-        if depends.is_none() {
-            last = numbers(line);
-        }
-        let entry = match (last.as_slice(), depends) {
-            ([entry, catalog, oid], None) if ids.contains(&(*catalog, *oid)) => *entry,
-            ([entry, 0, 0], Some(on)) if on.iter().all(|other| chosen.contains(other)) => *entry,
-            _ => continue,
-        };
-        chosen.insert(entry);
-        list += &format!("{entry};\n");
-    }
-    list
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_object_comes_with_its_privileges_and_without_its_users() {
-        let contents = "; Archive created at 2026\n850; 1247 16390 TYPE public st app\n3400; 0 0 ACL public TYPE st app\n;\tdepends on: 850\n\
-                        217; 1259 16395 TABLE public t app\n;\tdepends on: 850\n3401; 0 0 ACL public TABLE t app\n;\tdepends on: 217\n";
-        assert_eq!(select(contents, &Ids::from([(1247, 16390)])), "850;\n3400;\n");
-    }
 }

@@ -4,17 +4,17 @@
 
 use std::collections::BTreeSet;
 
-use super::dependencies::{self, Graph, Ids, Object};
-use super::script::{Plan, Step};
+use super::dependencies::{self, Graph, Object};
+use super::load::TableLoad;
+use super::script::{Load, Plan, Step};
 use super::{DOING, LONG, SHORT, check_roles, names, qualified};
 use crate::error::{EngineError, Fault};
 use crate::partial_restore::Part;
-use crate::postgres::Postgres;
+use crate::postgres::as_owner::{Ids, RELATIONS};
 use crate::postgres::compare::exact_script;
 use crate::postgres::session::{Call, Lease, identifier, literal};
+use crate::postgres::{Postgres, user_code};
 
-/// The OID of `pg_class`.
-const RELATIONS: u32 = 1259;
 /// Kinds of object that follow a copy into its schema.
 const MOVABLE: [&str; 8] =
     ["aggregate", "collation", "function", "operator", "sequence", "text search configuration", "text search dictionary", "type"];
@@ -55,18 +55,21 @@ pub(super) async fn plan(
         tables,
         list: oids.join(", "),
         is_copy: into != part.schema,
-        plan: Plan::of(&part.database),
+        plan: Plan::of(&part.database, Load::Table(TableLoad::default())),
     };
     if let Some(live) = live {
         let objects = dependencies::objects(&mut live.quietly_in(&part.database).connect(Call::new(DOING, SHORT)).await?).await?;
         planner.live = Some(objects.into_values().collect());
     }
+    let owner = planner.owner().await?;
+    let resume_folding = user_code::stop_folding(&mut planner.session).await?;
     let attach = planner.detach().await?;
     planner.cut_ties().await?;
     if planner.is_copy {
         planner.move_into(into).await?;
     }
-    let restored = planner.write_steps(attach).await?;
+    planner.session.run(&resume_folding).await?;
+    let restored = planner.write_steps(attach, owner).await?;
     let roles = format!(
         "SELECT DISTINCT pg_get_userbyid(refobjid) AS name FROM pg_shdepend JOIN pg_database d ON d.oid = dbid \
          WHERE datname = current_database() AND refclassid = 'pg_authid'::regclass AND objid IN ({})",
@@ -83,6 +86,23 @@ fn oid_list(ids: &Ids) -> String {
 impl Planner<'_> {
     fn exists(&self, object: &Object) -> bool {
         self.live.as_ref().is_none_or(|live| live.contains(object))
+    }
+
+    /// See [`TableLoad::owner`]. One session loads the tables and links them to their parent, so they must have one owner.
+    async fn owner(&mut self) -> Result<BTreeSet<String>, EngineError> {
+        let owners = format!(
+            "SELECT DISTINCT CASE WHEN NOT rolsuper THEN rolname END AS name FROM pg_class c JOIN pg_database ON datname = current_database() \
+             JOIN pg_roles r ON r.oid = CASE relowner WHEN 'pg_database_owner'::regrole::oid THEN datdba ELSE relowner END \
+             WHERE c.oid IN ({0}) OR NOT {1} AND c.oid IN (SELECT inhparent FROM pg_inherits WHERE inhrelid IN ({0}))",
+            self.list, self.is_copy
+        );
+        let owners = names(&mut self.session, &owners).await?;
+        if owners.len() > 1 && self.live.is_some() {
+            let why = "the table and its partitions or parent have different owners: restore the whole database, \
+                or each partition into another schema";
+            return Err(EngineError::new(DOING, Fault::Refused, why));
+        }
+        Ok(owners.into_iter().filter(|name| !name.is_empty()).collect())
     }
 
     /// Runs the statements that a query returns as `name`.
@@ -210,35 +230,54 @@ impl Planner<'_> {
     }
 
     /// Returns all objects that the steps create.
-    async fn write_steps(&mut self, attach: String) -> Result<Ids, EngineError> {
+    async fn write_steps(&mut self, attach: String, owner: BTreeSet<String>) -> Result<Ids, EngineError> {
         let graph = Graph::read(&mut self.session).await?;
         let parts = graph.parts(&self.tables);
         let missing = self.missing(&graph, &parts)?;
         let of_kind =
             |ids: &Ids, kind: &str| -> Ids { ids.iter().copied().filter(|id| graph.objects[id].kind == kind).collect() };
         let (schemas, sequences) = (of_kind(&missing, "schema"), of_kind(&missing, "sequence"));
-        let (begin, commit) = if self.live.is_some() { ("BEGIN;\n", "COMMIT;\n") } else { ("", "") };
-        let create_schemas = self.create_schemas(&schemas).await?;
-        self.plan.steps.push(Step::Sql(format!("{begin}{}{create_schemas}", exact_script())));
-        self.plan.steps.push(Step::Definitions(&(&missing - &schemas) - &sequences));
+        let (create_schemas, statistics) = (self.create_schemas(&schemas).await?, of_kind(&parts, STATISTICS));
+        let restored = &parts | &missing;
+        if self.live.is_none() {
+            self.plan.steps.push(Step::Sql(format!("{}{create_schemas}", exact_script())));
+            self.plan.steps.push(Step::Definitions(&(&missing - &schemas) - &sequences));
+            self.dump_tables(&graph, &parts, &sequences).await?;
+            self.plan.steps.extend([Step::Definitions(statistics), Step::Sql(format!("{}{attach}", exact_script()))]);
+            return Ok(restored);
+        }
+        self.plan.steps.push(Step::Sql(format!("BEGIN;\n{}", exact_script())));
+        self.dump_tables(&graph, &parts, &Ids::new()).await?;
+        self.plan.steps.push(Step::Sql(format!("{}{attach}COMMIT;\n", exact_script())));
+        let mut set_sequences = String::new();
+        for Object { identity, .. } in sequences.iter().map(|id| &graph.objects[id]) {
+            let set = format!("format('SELECT setval(%L, %L, %L);', {}, last_value, is_called)", literal(identity));
+            set_sequences.extend(names(&mut self.session, &format!("SELECT {set} AS name FROM {identity}")).await?);
+        }
+        let undo = graph.named(&missing).map(|object| format!("DROP {object}")).collect();
+        let missing = &missing - &schemas;
+        self.plan.load = Load::Table(TableLoad { owner, parts, statistics, create_schemas, missing, set_sequences, undo });
+        Ok(restored)
+    }
 
-        let tables: Vec<String> =
-            (&self.tables | &sequences).iter().map(|id| format!("--table={}", graph.objects[id].identity)).collect();
+    /// Adds the steps that create, fill and compare the tables and `sequences`.
+    async fn dump_tables(&mut self, graph: &Graph, parts: &Ids, sequences: &Ids) -> Result<(), EngineError> {
+        let mut args: Vec<String> =
+            (&self.tables | sequences).iter().map(|id| format!("--table={}", graph.objects[id].identity)).collect();
         // pg_dump reads its arguments in the encoding of the dump.
-        self.plan.options.extend(tables.iter().any(|table| !table.is_ascii()).then(|| "--encoding=UTF8".to_owned()));
-        let dump = |sections: &[&str]| {
-            Step::Dump(sections.iter().map(|name| format!("--section={name}")).chain(tables.clone()).collect())
-        };
-        let compared = oid_list(&(&parts | &sequences).into_iter().filter(|id| id.0 == RELATIONS).collect());
+        self.plan.options.extend(args.iter().any(|table| !table.is_ascii()).then(|| "--encoding=UTF8".to_owned()));
+        args.extend(self.live.is_some().then(|| "--no-privileges".to_owned()));
+        let dump =
+            |sections: &[&str]| Step::Dump(sections.iter().map(|name| format!("--section={name}")).chain(args.clone()).collect());
+        let compared = oid_list(&(parts | sequences).into_iter().filter(|id| id.0 == RELATIONS).collect());
         self.plan.steps.push(dump(&["pre-data", "data"]));
         // Before the foreign keys, which lock live tables until the commit.
         self.plan.check_rows(&mut self.session, &format!("oid IN ({compared})"), None).await?;
-        self.plan.steps.extend([Step::Definitions(of_kind(&parts, STATISTICS)), dump(&["post-data"])]);
+        self.plan.steps.push(dump(&["post-data"]));
         if self.live.is_some() {
             self.plan.check_definitions(&mut self.session, &format!("relation IN ({compared}) AND relation <> 0")).await?;
         }
-        self.plan.steps.push(Step::Sql(format!("{}{attach}{commit}", exact_script())));
-        Ok(&parts | &missing)
+        Ok(())
     }
 
     /// `pg_dump` would not create `public`.

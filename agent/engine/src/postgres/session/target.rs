@@ -3,17 +3,22 @@
 use std::path::PathBuf;
 
 use regent_core::{EngineKind, MemberId};
+use regent_supervisor::protocol::FileContent;
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout_at;
 
-use super::Call;
 use super::fault::from_sqlx;
+use super::{Call, TOOL_OPTIONS, defaults};
 use crate::config::{Config, Secret, replication_account};
 use crate::error::{EngineError, Fault};
+use crate::postgres::settings::pass_line;
 use crate::replication_tls::{POSTGRES_REQUEST, Tunnel, UNVERIFIED};
+
+/// The environment and the password file of a client program.
+pub(crate) type ToolLogin = (Vec<(String, String)>, FileContent);
 
 /// Where to connect, and as whom.
 #[derive(Clone)]
@@ -40,6 +45,7 @@ impl Target {
     /// A server on `host:port`; each session gets the settings that keep our own statements bounded and unlogged.
     pub(crate) fn new(host: &str, port: u16, user: &str, password: &Secret) -> Self {
         let settings = vec![
+            ("role", "none".to_owned()),
             ("standard_conforming_strings", "on".to_owned()),
             ("statement_timeout", "30000".to_owned()),
             ("lock_timeout", "2000".to_owned()),
@@ -95,6 +101,31 @@ impl Target {
         user.clone_into(&mut self.user);
         self.password = password.clone();
         self
+    }
+
+    /// The same local server and database, for a role that is no superuser. The settings are those of [`Self::new`].
+    pub(crate) fn unprivileged(&self, user: &str, password: &Secret) -> Self {
+        Self { socket: self.socket.clone(), ..Self::new(&self.host, self.port, user, password).in_database(&self.database) }
+    }
+
+    pub(crate) fn password(&self) -> &Secret {
+        &self.password
+    }
+
+    /// The same login for a client program. `options` come from [`super::Lease::default_options`].
+    pub(crate) fn for_tool(&self, pass_file: PathBuf, options: &str) -> ToolLogin {
+        let kept = self.settings.iter().filter(|(name, _)| matches!(*name, "idle_session_timeout" | "session_replication_role"));
+        let kept: String = kept.map(|(name, value)| format!(" -c {name}={value}")).collect();
+        let env = [
+            ("PGHOST", self.host.clone()),
+            ("PGPORT", self.port.to_string()),
+            ("PGUSER", self.user.clone()),
+            ("PGDATABASE", self.database.clone()),
+            ("PGPASSFILE", pass_file.display().to_string()),
+            ("PGOPTIONS", format!("{options}{TOOL_OPTIONS}{kept}")),
+        ];
+        let env = env.map(|(name, value)| (name.to_owned(), value)).into();
+        (env, FileContent { path: pass_file, text: pass_line(&self.user, &self.password) })
     }
 
     /// Over this unix socket when it exists.
@@ -164,7 +195,15 @@ impl Target {
     }
 
     pub(super) async fn open(&self, call: &Call) -> Result<PgConnection, EngineError> {
-        let open = |password: String| async move { self.open_by(&password, call).await };
+        let open = |password: String| async move {
+            match self.open_by(&password, call).await {
+                // The timeout ended the session before it could be lifted. So this server knows the parameter.
+                Err(error) if error.sqlstate() == Some("25P04") => {
+                    self.clone().with("transaction_timeout", "0").open_by(&password, call).await
+                }
+                opened => opened,
+            }
+        };
         self.password.try_all(open, |refused: &EngineError| refused.fault == Fault::Denied).await
     }
 
@@ -193,16 +232,18 @@ impl Target {
                 Some(failure) => Err(call.error(Fault::Unreachable, failure)),
                 None => Err(from_sqlx(call, &error)),
             },
-            // A server that does not know the name would refuse the connection.
-            Ok(Ok(mut connection)) if connection.server_version_num() >= Some(170_000) => {
-                let patience = sqlx::raw_sql("SET transaction_timeout = 0").execute(&mut connection);
-                match timeout_at(call.until, patience).await {
+            Ok(Ok(mut connection)) => {
+                // A server that does not know the name would refuse the connection.
+                let no_timeout =
+                    if connection.server_version_num() >= Some(170_000) { "SET transaction_timeout = 0;" } else { "" };
+                let setup =
+                    sqlx::raw_sql(sqlx::AssertSqlSafe(format!("{no_timeout}{}", defaults::RESET))).execute(&mut connection);
+                match timeout_at(call.until, setup).await {
                     Err(_) => Err(call.error(Fault::Timeout, "no answer in time")),
                     Ok(Err(error)) => Err(from_sqlx(call, &error)),
                     Ok(Ok(_)) => Ok(connection),
                 }
             }
-            Ok(Ok(connection)) => Ok(connection),
         }
     }
 

@@ -1,0 +1,38 @@
+//! Reads and loads a user's objects with the privileges of their owner.
+//!
+//! PostgreSQL runs users' functions in more places than triggers and views. The planner evaluates the constant parts of a table's
+//! index expressions for every query. DDL evaluates those of generated columns and partition keys, and checks domain literals.
+//! `SET ROLE` is no protection, because such a function can reset it.
+
+mod archive;
+mod login;
+mod toc;
+
+pub(super) use archive::{Archive, RestoreTarget};
+pub(super) use login::{LOADER, OwnerLogin, create_role, drop_roles};
+pub(super) use toc::{Id, Ids, RELATIONS};
+
+use super::session::Lease;
+use crate::error::EngineError;
+
+/// The view has bound the relation by OID, so no rename can come between finding the owner and reading.
+const GIVE_TO_OWNER: &str = "DO $$ DECLARE owner_name name; BEGIN \
+    SELECT DISTINCT pg_get_userbyid(relowner) INTO STRICT owner_name FROM pg_rewrite r \
+        JOIN pg_depend ON classid = r.tableoid AND objid = r.oid JOIN pg_class c ON refclassid = c.tableoid AND refobjid = c.oid \
+        WHERE ev_class = 'pg_temp.regent_read'::regclass AND c.oid <> ev_class; \
+    IF current_setting('is_superuser') = 'off' AND NOT has_database_privilege(owner_name, current_database(), 'TEMP') THEN \
+        EXECUTE format('GRANT TEMP ON DATABASE %I TO %I', current_database(), owner_name); END IF; \
+    EXECUTE format('ALTER FUNCTION pg_temp.regent_call() OWNER TO %I', owner_name); END $$";
+
+/// Returns the one text value of `query`, which reads one relation. Rolls back the session's transaction.
+///
+/// A `SECURITY DEFINER` function of the owner runs the query, and code inside it cannot change its role. The view keeps the
+/// session's access to the rows, so forced row security hides none. The rollback removes whatever that code left in the session.
+pub(super) async fn read(session: &mut Lease<'_>, query: &str) -> Result<String, EngineError> {
+    let sql = format!(
+        "BEGIN; CREATE TEMP VIEW regent_read AS {query}; GRANT SELECT ON pg_temp.regent_read TO PUBLIC; \
+         CREATE FUNCTION pg_temp.regent_call() RETURNS text SECURITY DEFINER LANGUAGE sql AS 'TABLE pg_temp.regent_read'; \
+         {GIVE_TO_OWNER}; SET TRANSACTION READ ONLY; SELECT pg_temp.regent_call() AS value; ROLLBACK"
+    );
+    Ok(session.row(&sql).await?.text("value").to_owned())
+}

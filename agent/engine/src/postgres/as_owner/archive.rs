@@ -1,0 +1,155 @@
+//! Restores a `pg_dump` archive in batches, each in a session of the objects' owner.
+
+use std::path::Path;
+use std::time::Duration;
+
+use regent_supervisor::protocol::{FileContent, Tool};
+
+use super::toc::{Batch, Entry, Owners, Toc};
+use super::{OwnerLogin, drop_roles};
+use crate::error::{EngineError, Fault};
+use crate::host::Host;
+use crate::postgres::directory::run_tool;
+use crate::postgres::session::{Call, Lease, Target, literal};
+
+const DOING: &str = "load the dump";
+/// The list must fit one request to the supervisor.
+const ENTRIES_PER_JOB: usize = 50_000;
+
+/// See [`Owners`]. OID 10 is the bootstrap superuser. It creates the types and functions that hold no expression and may need
+/// its privileges.
+const OWNERS: &str = "\
+    WITH of_table (classid, objid, relid) AS (SELECT tableoid, oid, oid FROM pg_class \
+        UNION ALL SELECT c.tableoid, oid, inhparent FROM pg_class c JOIN pg_inherits ON inhrelid = oid WHERE NOT relispartition \
+        UNION ALL SELECT tableoid, oid, adrelid FROM pg_attrdef UNION ALL SELECT tableoid, oid, conrelid FROM pg_constraint \
+        UNION ALL SELECT tableoid, oid, ev_class FROM pg_rewrite UNION ALL SELECT tableoid, oid, tgrelid FROM pg_trigger \
+        UNION ALL SELECT tableoid, oid, polrelid FROM pg_policy UNION ALL SELECT tableoid, oid, stxrelid FROM pg_statistic_ext), \
+    owned (classid, objid, roleid) AS (SELECT classid, objid, relowner FROM of_table JOIN pg_class ON oid = relid \
+        UNION ALL SELECT tableoid, oid, stxowner FROM pg_statistic_ext \
+        UNION ALL SELECT c.tableoid, c.oid, typowner FROM pg_constraint c JOIN pg_type t ON t.oid = contypid \
+        UNION ALL SELECT tableoid, oid, CASE typtype WHEN 'd' THEN typowner ELSE 10::oid END FROM pg_type \
+        UNION ALL SELECT p.tableoid, p.oid, CASE WHEN prokind = 'a' OR lanpltrusted AND (pronargdefaults > 0 OR prosrc = '' \
+            OR proconfig IS NULL AND NOT proleakproof AND prosupport::oid = 0) THEN proowner ELSE 10::oid END \
+            FROM pg_proc p JOIN pg_language l ON l.oid = prolang) \
+    SELECT classid, objid, CASE WHEN NOT rolsuper THEN rolname END AS owner FROM owned \
+    JOIN pg_database d ON datname = current_database() \
+    JOIN pg_roles r ON r.oid = CASE roleid WHEN to_regrole('pg_database_owner')::oid THEN datdba ELSE roleid END \
+    WHERE objid >= 16384";
+
+/// A fingerprint of the names of objects. A condition on `owner` follows.
+const NAMES: &str = "SELECT sum(hashtextextended(concat(oid, ' ', name) COLLATE \"C\", 0))::text AS fingerprint FROM ( \
+    SELECT oid, oid::regclass::text, relowner FROM pg_class UNION ALL SELECT oid, oid::regprocedure::text, proowner FROM pg_proc \
+    UNION ALL SELECT oid, oid::regtype::text, typowner FROM pg_type) o (oid, name, owner) WHERE oid >= 16384 AND";
+
+/// An archive in the custom format.
+pub(crate) struct Archive<'a> {
+    host: &'a dyn Host,
+    run_dir: &'a Path,
+    pub(crate) file: String,
+    /// For one run of `pg_restore`.
+    limit: Duration,
+    pub(crate) toc: Toc,
+    /// More arguments for `pg_restore`.
+    pub(crate) options: Vec<String>,
+}
+
+/// The database that an archive is restored into.
+pub(crate) struct RestoreTarget {
+    /// Sessions of the agent's account.
+    pub(crate) admin: Target,
+    /// Whether clients can use the database meanwhile.
+    pub(crate) is_live: bool,
+}
+
+impl<'a> Archive<'a> {
+    /// Lists `file`. Only the server's user may read the result, so `local`, a superuser session on that host, fetches it.
+    pub(crate) async fn open(
+        (host, run_dir): (&'a dyn Host, &'a Path),
+        local: &mut Lease<'_>,
+        file: String,
+        limit: Duration,
+    ) -> Result<Self, EngineError> {
+        let listing = format!("{file}.toc");
+        let args = ["--list", "--verbose", "--file", &listing, &file].map(str::to_owned).into();
+        run_tool(host, DOING, Tool::PgRestore, args, Vec::new(), Vec::new(), limit).await?;
+        let row = local.row(&format!("SELECT encode(pg_read_binary_file({}), 'escape') AS toc", literal(&listing))).await?;
+        Ok(Self { host, run_dir, file, limit, toc: Toc::parse(row.text("toc")), options: Vec::new() })
+    }
+
+    /// The file for `--use-list`.
+    pub(crate) fn list(&self, entries: &[&Entry]) -> FileContent {
+        let text = entries.iter().map(|entry| format!("{};\n", entry.number)).collect();
+        FileContent { path: self.run_dir.join("restore.list"), text }
+    }
+
+    /// Creates the archive's database, empty. `source` is a session in the database that was dumped.
+    pub(crate) async fn create_database(&self, source: &mut Lease<'_>, admin: &Target) -> Result<(), EngineError> {
+        self.run(admin, &source.default_options().await?, "--create", &self.toc.database()).await
+    }
+
+    /// Restores `entries`. `source` is a session in the database that was dumped.
+    pub(crate) async fn restore(
+        &self,
+        source: &mut Lease<'_>,
+        to: &RestoreTarget,
+        entries: &[&Entry],
+    ) -> Result<(), EngineError> {
+        let mut owners = Owners::new();
+        for row in source.rows(OWNERS).await? {
+            let id = ["classid", "objid"].map(|column| row.parse(column).unwrap_or(0)).into();
+            owners.entry(id).or_default().push(row.optional("owner").map(str::to_owned));
+        }
+        let unknown = |entry| EngineError::new(DOING, Fault::Refused, format!("{entry} was dropped during the dump"));
+        let mut admin = to.admin.connect(source.call()).await?;
+        for batch in self.toc.batches(entries, &owners).map_err(unknown)? {
+            if batch.owners.is_empty() {
+                self.run(&to.admin, &admin.default_options().await?, to.mode(), &batch.entries).await?;
+            } else {
+                self.restore_as_owner(source, &mut admin, to, &batch).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn restore_as_owner(
+        &self,
+        source: &mut Lease<'_>,
+        admin: &mut Lease<'_>,
+        to: &RestoreTarget,
+        batch: &Batch<'_>,
+    ) -> Result<(), EngineError> {
+        let owners = batch.owners.iter().map(|owner| literal(owner)).collect::<Vec<_>>().join(", ");
+        let of_others = format!("{NAMES} pg_get_userbyid(owner) NOT IN ({owners}, 'pg_database_owner')");
+        let (before, options) = (admin.row(&of_others).await?, admin.default_options().await?);
+        let objects = batch.entries.iter().flat_map(|entry| self.toc.objects(entry)).collect();
+        let login = OwnerLogin::create(source, admin, &batch.owners, &objects).await?;
+        let restored = self.run(&to.admin.unprivileged(&login.name, &login.password), &options, to.mode(), &batch.entries).await;
+        let dropped = drop_roles(&to.admin, Call::new(DOING, self.limit), &format!("^{}$", login.name)).await;
+        restored.and(dropped).map_err(|error| error.about(format!("with the privileges of {owners}")))?;
+        // The owner of a schema can replace any object in it. A later batch would then run that owner's code as another role.
+        if !to.is_live && admin.row(&of_others).await?.text("fingerprint") != before.text("fingerprint") {
+            let why = format!("a function of {owners} dropped or renamed another role's object during the load");
+            return Err(EngineError::new(DOING, Fault::Refused, why));
+        }
+        Ok(())
+    }
+
+    async fn run(&self, login: &Target, options: &str, mode: &str, entries: &[&Entry]) -> Result<(), EngineError> {
+        for entries in entries.chunks(ENTRIES_PER_JOB) {
+            let (list, (env, password)) = (self.list(entries), login.for_tool(self.run_dir.join("restore.pgpass"), options));
+            let use_list = format!("--use-list={}", list.path.display());
+            // PGDATABASE names the database, because this argument would be read as a connection string.
+            let args = ["--no-password", "--dbname=application_name=regent", "--exit-on-error", mode, &use_list, &self.file];
+            let args = args.into_iter().filter(|arg| !arg.is_empty()).map(str::to_owned).chain(self.options.iter().cloned());
+            run_tool(self.host, DOING, Tool::PgRestore, args.collect(), env, vec![list, password], self.limit).await?;
+        }
+        Ok(())
+    }
+}
+
+impl RestoreTarget {
+    /// A whole database may have more tables than one transaction can lock.
+    fn mode(&self) -> &'static str {
+        if self.is_live { "--single-transaction" } else { "" }
+    }
+}

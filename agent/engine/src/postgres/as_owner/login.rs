@@ -1,0 +1,127 @@
+//! Temporary logins that have the privileges of an owner, without the owner's password.
+
+use std::collections::BTreeSet;
+
+use super::Ids;
+use crate::config::Secret;
+use crate::error::EngineError;
+use crate::postgres::session::{Call, Lease, Row, Target, identifier, literal};
+use crate::user_accounts::untold_password;
+
+/// The prefix of the logins that load a dump.
+pub(crate) const LOADER: &str = "regent_load_";
+
+/// `pg_hba.conf` admits the members of this role from the local host only.
+const CREATE_GROUP: &str = "DO $$ BEGIN IF to_regrole('regent_loaders') IS NULL THEN CREATE ROLE regent_loaders; END IF; END $$";
+
+/// What creating the objects in `wanted` takes. An owner may lack it, for example if a DBA created them.
+///
+/// Any user can depend on any object through an OID literal. So only those dependencies count that needed the privilege.
+const NEEDS: &str = "\
+    , parts (classid, objid) AS (TABLE wanted UNION SELECT d.classid, d.objid FROM pg_depend d \
+        JOIN wanted w ON (refclassid, refobjid) = (w.classid, w.objid) WHERE deptype IN ('a', 'i')), \
+    used (classid, objid) AS (TABLE wanted UNION SELECT refclassid, refobjid FROM pg_depend JOIN parts USING (classid, objid) \
+        WHERE objsubid > 0 AND refclassid = 'pg_type'::regclass OR refobjsubid > 0 OR refclassid = 'pg_opclass'::regclass \
+        UNION SELECT 'pg_proc'::regclass::oid, tgfoid FROM pg_trigger WHERE (tableoid, oid) IN (TABLE parts)), \
+    needs (privilege, kind, name) AS ( \
+        SELECT 'CREATE', 'schema', o.schema FROM wanted, pg_identify_object(classid, objid, 0) o \
+        UNION SELECT 'USAGE', 'schema', o.schema FROM used, pg_identify_object(classid, objid, 0) o \
+        UNION SELECT 'CREATE', 'tablespace', quote_ident(spcname) FROM pg_class c JOIN pg_tablespace s ON s.oid = reltablespace \
+            WHERE (c.tableoid, c.oid) IN (TABLE parts) \
+        UNION SELECT 'INSERT', 'table', oid::regclass::text FROM pg_class WHERE relkind = 'r' AND (tableoid, oid) IN (TABLE wanted) \
+        UNION SELECT 'TRIGGER', 'table', tgrelid::regclass::text FROM pg_trigger WHERE (tableoid, oid) IN (TABLE wanted) \
+        UNION SELECT 'EXECUTE', 'function', tgfoid::regprocedure::text FROM pg_trigger WHERE (tableoid, oid) IN (TABLE parts) \
+        UNION SELECT 'REFERENCES', 'table', confrelid::regclass::text FROM pg_constraint \
+            WHERE contype = 'f' AND (tableoid, oid) IN (TABLE parts) \
+        UNION SELECT 'USAGE', 'server', quote_ident(srvname) FROM pg_foreign_table JOIN pg_foreign_server s ON s.oid = ftserver \
+            WHERE ('pg_class'::regclass::oid, ftrelid) IN (TABLE wanted)) \
+    SELECT coalesce(json_agg(needs), '[]')::text AS needs FROM needs WHERE name IS NOT NULL";
+
+/// Grants `login` each of `needs` that one of `owners` lacks.
+///
+/// `ALTER … OWNER TO` also checks that the owner may create in the schema. The login grants that, so the grant ends with the login.
+const LEND: &str = "FOR need IN SELECT * FROM json_to_recordset(needs) n (privilege text, kind text, name text), unnest(owners) who \
+    LOOP BEGIN \
+        EXECUTE format('SELECT has_%s_privilege($1, $2, $3)', need.kind) INTO has USING need.who, \
+            CASE WHEN need.kind IN ('table', 'function') THEN need.name ELSE (parse_ident(need.name))[1] END, need.privilege; \
+        CONTINUE WHEN has; \
+        EXECUTE format('GRANT %s ON %s %s TO %I WITH GRANT OPTION', \
+            need.privilege, replace(need.kind, 'server', 'foreign server'), need.name, login); \
+        CONTINUE WHEN (need.privilege, need.kind) <> ('CREATE', 'schema'); \
+        EXECUTE format('SET ROLE %I; GRANT CREATE ON SCHEMA %s TO %I; RESET ROLE', login, need.name, need.who); \
+    EXCEPTION WHEN undefined_table OR undefined_function OR undefined_object OR invalid_schema_name THEN NULL; END; END LOOP;";
+
+/// An event trigger would write outside the restored objects.
+const SKIP_EVENT_TRIGGERS: &str = "IF current_setting('event_triggers', true) IS NOT NULL THEN \
+        EXECUTE format('ALTER ROLE %I SET event_triggers = off', login); \
+    ELSIF EXISTS (SELECT FROM pg_event_trigger) THEN \
+        EXECUTE format('ALTER ROLE %I SET session_replication_role = replica', login); END IF;";
+
+pub(crate) struct OwnerLogin {
+    pub(crate) name: String,
+    pub(crate) password: Secret,
+}
+
+impl OwnerLogin {
+    /// Creates a login in `admin`'s database that can restore `objects` of `source`. [`drop_roles`] removes it.
+    pub(crate) async fn create(
+        source: &mut Lease<'_>,
+        admin: &mut Lease<'_>,
+        owners: &BTreeSet<String>,
+        objects: &Ids,
+    ) -> Result<Self, EngineError> {
+        let wanted: String = objects.iter().map(|(catalog, oid)| format!("({catalog}::oid, {oid}::oid), ")).collect();
+        let wanted = wanted.trim_end_matches(", ");
+        let needs = source.row(&format!("WITH wanted (classid, objid) AS (VALUES {wanted}) {NEEDS}")).await?;
+        // A role that cannot be dropped must not block the next restore.
+        let (name, password) = (format!("{LOADER}{}", &untold_password().reveal()[..8]), untold_password());
+        let prepare = format!(
+            "DECLARE login name := '{name}'; owners name[] := ARRAY[{}]; needs json := {}; need record; has boolean; \
+             BEGIN {LEND} {SKIP_EVENT_TRIGGERS} END",
+            owners.iter().map(|owner| literal(owner)).collect::<Vec<_>>().join(", "),
+            literal(needs.text("needs"))
+        );
+        let role = create_role(&name, &format!("PASSWORD {}", literal(password.reveal())), owners);
+        admin.run(&format!("{role}; DO {}", literal(&prepare))).await?;
+        Ok(Self { name, password })
+    }
+}
+
+/// Statements that create a member of `owners`, which may connect to the current database.
+pub(crate) fn create_role(name: &str, options: &str, owners: &BTreeSet<String>) -> String {
+    let owners: String = owners.iter().map(|owner| format!(", {}", identifier(owner))).collect();
+    format!(
+        "{CREATE_GROUP}; CREATE ROLE {name} LOGIN {options} IN ROLE regent_loaders{owners}; ALTER ROLE {name} SET role = 'none'; \
+         DO $$ BEGIN IF NOT has_database_privilege('{name}', current_database(), 'CONNECT') THEN \
+         EXECUTE format('GRANT CONNECT ON DATABASE %I TO {name}', current_database()); END IF; END $$"
+    )
+}
+
+/// Drops the roles whose names match the regular expression, with their sessions and privileges.
+pub(crate) async fn drop_roles(admin: &Target, call: Call, pattern: &str) -> Result<(), EngineError> {
+    let roles = format!(
+        "SELECT oid, rolname, (SELECT string_agg(DISTINCT roleid::regrole::text, ', ') FROM pg_auth_members WHERE member = r.oid) \
+         AS groups FROM pg_roles r WHERE rolname ~ {}",
+        literal(pattern)
+    );
+    let (mut session, mut all) = (admin.connect(call).await?, Ok(()));
+    for role in session.rows(&roles).await? {
+        all = all.and(drop_role(admin, &mut session, &role).await);
+    }
+    all
+}
+
+async fn drop_role(admin: &Target, session: &mut Lease<'_>, role: &Row) -> Result<(), EngineError> {
+    let (oid, name) = (role.text("oid"), identifier(role.text("rolname")));
+    // A revocation cascades only if the role has the privilege through no other role.
+    let leave = role.optional("groups").map(|groups| format!("REVOKE {groups} FROM {name}")).unwrap_or_default();
+    session.run(&format!("ALTER ROLE {name} NOLOGIN; {leave}")).await?;
+    session.run(&format!("SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usesysid = '{oid}'")).await?;
+    let databases =
+        format!("SELECT datname FROM pg_database WHERE oid IN (SELECT dbid FROM pg_shdepend WHERE refobjid = '{oid}')");
+    for database in session.rows(&databases).await? {
+        let target = admin.clone().in_database(database.text("datname"));
+        target.connect(session.call()).await?.run(&format!("DROP OWNED BY {name}")).await?;
+    }
+    session.run(&format!("DROP OWNED BY {name}; DROP ROLE {name}")).await
+}

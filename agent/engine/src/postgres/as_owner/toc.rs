@@ -1,0 +1,173 @@
+//! The table of contents of a `pg_dump` archive, and the role that restores each entry. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The OID of a catalog, and of a row in it.
+pub(crate) type Id = (u32, u32);
+pub(crate) type Ids = BTreeSet<Id>;
+/// For each object that can hold an expression, the roles that restore it. `None` is a superuser.
+pub(super) type Owners = BTreeMap<Id, Vec<Option<String>>>;
+
+/// The OID of `pg_class`.
+pub(crate) const RELATIONS: u32 = 1259;
+const DATABASES: u32 = 1262;
+/// The catalogs of types, functions, relations, defaults, constraints, rules, triggers, policies and statistics.
+const WITH_EXPRESSIONS: [u32; 9] = [1247, 1255, RELATIONS, 2604, 2606, 2618, 2620, 3256, 3381];
+/// No definition depends on these, and none runs code as the caller. They come last, which saves changes of role.
+const LAST: [&str; 8] = [
+    "COMMENT ",
+    "DEFAULT ACL ",
+    "EVENT TRIGGER ",
+    "MATERIALIZED VIEW DATA ",
+    "ROW SECURITY ",
+    "SECURITY LABEL ",
+    "SEQUENCE OWNED BY ",
+    "SEQUENCE SET ",
+];
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) number: u32,
+    pub(crate) id: Id,
+    /// The kind, followed by names that users choose.
+    text: String,
+    depends_on: Vec<u32>,
+}
+
+pub(crate) struct Toc {
+    entries: Vec<Entry>,
+    ids: BTreeMap<u32, Id>,
+}
+
+/// Consecutive entries that one session restores.
+#[derive(Debug, Default)]
+pub(super) struct Batch<'a> {
+    /// Empty for the superuser. Linking a child table to its parent needs the owners of both.
+    pub(super) owners: BTreeSet<String>,
+    pub(super) entries: Vec<&'a Entry>,
+}
+
+impl Entry {
+    pub(crate) fn is_acl(&self) -> bool {
+        self.text.starts_with("ACL ")
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let (number, rest) = line.split_once("; ")?;
+        let mut words = rest.splitn(3, ' ');
+        let id = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        Some(Self { number: number.parse().ok()?, id, text: words.next()?.to_owned(), depends_on: Vec::new() })
+    }
+}
+
+impl Toc {
+    /// From the output of `pg_restore --list --verbose`.
+    pub(super) fn parse(listing: &str) -> Self {
+        let mut entries: Vec<Entry> = Vec::new();
+        for line in listing.lines() {
+            match (line.strip_prefix(";\tdepends on:"), entries.last_mut()) {
+                (Some(numbers), Some(entry)) => entry.depends_on = numbers.split(' ').filter_map(|n| n.parse().ok()).collect(),
+                _ => entries.extend(Entry::parse(line)),
+            }
+        }
+        Self { ids: entries.iter().map(|entry| (entry.number, entry.id)).collect(), entries }
+    }
+
+    pub(crate) fn all(&self) -> Vec<&Entry> {
+        self.entries.iter().collect()
+    }
+
+    /// The entries for `ids`, with their comments and privileges, which have no OID.
+    pub(crate) fn select(&self, ids: &Ids) -> Vec<&Entry> {
+        let mut chosen = BTreeSet::new();
+        let is_chosen = |entry: &&Entry| {
+            let is_attached = entry.id == (0, 0) && !entry.depends_on.is_empty();
+            (ids.contains(&entry.id) || (is_attached && entry.depends_on.iter().all(|other| chosen.contains(other))))
+                && chosen.insert(entry.number)
+        };
+        self.entries.iter().filter(is_chosen).collect()
+    }
+
+    /// The entries that create the database itself.
+    pub(super) fn database(&self) -> Vec<&Entry> {
+        self.select(&self.ids.values().copied().filter(|id| id.0 == DATABASES).collect())
+    }
+
+    /// Groups `entries` by the roles that restore them. Fails with an entry whose owner is unknown.
+    pub(super) fn batches<'a>(&self, entries: &[&'a Entry], owners: &Owners) -> Result<Vec<Batch<'a>>, &'a str> {
+        let (mut batches, mut privileges, mut last) = (Vec::<Batch<'a>>::new(), Vec::new(), Vec::new());
+        for &entry in entries {
+            if entry.is_acl() {
+                privileges.push(entry);
+            } else if !WITH_EXPRESSIONS.contains(&entry.id.0) && LAST.iter().any(|kind| entry.text.starts_with(kind)) {
+                last.push(entry);
+            } else {
+                let roles = self.roles(entry, owners).ok_or(entry.text.as_str())?;
+                // A function is public until its privileges are restored, so that must precede another owner's code.
+                if batches.last().is_none_or(|batch| batch.owners != roles) {
+                    append(&mut batches, BTreeSet::new(), std::mem::take(&mut privileges));
+                }
+                append(&mut batches, roles, vec![entry]);
+            }
+        }
+        append(&mut batches, BTreeSet::new(), [privileges, last].concat());
+        Ok(batches)
+    }
+
+    /// The objects whose expressions the entry may evaluate.
+    pub(super) fn objects(&self, entry: &Entry) -> Vec<Id> {
+        match entry.id {
+            (0, table) if entry.text.starts_with("TABLE DATA ") => vec![(RELATIONS, table)],
+            (0, _) => {
+                entry.depends_on.iter().filter_map(|other| self.ids.get(other).copied()).filter(|id| id.0 == RELATIONS).collect()
+            }
+            id if WITH_EXPRESSIONS.contains(&id.0) => vec![id],
+            _ => Vec::new(),
+        }
+    }
+
+    fn roles(&self, entry: &Entry, owners: &Owners) -> Option<BTreeSet<String>> {
+        let found: Vec<_> = self.objects(entry).iter().map(|id| owners.get(id)).collect::<Option<_>>()?;
+        Some(found.into_iter().flatten().cloned().collect::<Option<_>>().unwrap_or_default())
+    }
+}
+
+fn append<'a>(batches: &mut Vec<Batch<'a>>, owners: BTreeSet<String>, entries: Vec<&'a Entry>) {
+    match batches.last_mut() {
+        Some(batch) if batch.owners == owners => batch.entries.extend(entries),
+        _ if entries.is_empty() => {}
+        _ => batches.push(Batch { owners, entries }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LISTING: &str = "; Archive created at 2026\n\
+        1; 1255 20001 FUNCTION public f() ops\n2; 0 0 ACL public FUNCTION f() ops\n;\tdepends on: 1\n\
+        3; 1259 20002 MATERIALIZED VIEW DATA t postgres app\n;\tdepends on: 1\n4; 0 0 COMMENT DATA t app\n;\tdepends on: 3\n\
+        5; 0 20003 TABLE DATA public u app\n";
+
+    fn numbers(entries: &[&Entry]) -> Vec<u32> {
+        entries.iter().map(|entry| entry.number).collect()
+    }
+
+    #[test]
+    fn an_object_comes_with_its_privileges_and_without_its_users() {
+        assert_eq!(numbers(&Toc::parse(LISTING).select(&Ids::from([(1255, 20001)]))), [1, 2]);
+    }
+
+    #[test]
+    fn the_catalog_names_the_owner_and_privileges_precede_the_next_owner() {
+        let toc = Toc::parse(LISTING);
+        let owners = [((1255, 20001), "ops"), ((RELATIONS, 20002), "app"), ((RELATIONS, 20003), "app")];
+        let mut owners: Owners = owners.map(|(id, name)| (id, vec![Some(name.to_owned())])).into();
+        let batches = toc.batches(&toc.all(), &owners).unwrap();
+        let shown: Vec<String> = batches.iter().map(|batch| format!("{:?}{:?}", batch.owners, numbers(&batch.entries))).collect();
+        assert_eq!(shown, [r#"{"ops"}[1]"#, "{}[2]", r#"{"app"}[3, 5]"#, "{}[4]"]);
+
+        owners.remove(&(RELATIONS, 20003));
+        assert_eq!(toc.batches(&toc.all(), &owners).unwrap_err(), "TABLE DATA public u app");
+    }
+}

@@ -1,0 +1,63 @@
+//! Creates the subscription of a database, so that no user's function runs as a superuser when rows are applied.
+
+use std::path::Path;
+
+use super::super::as_owner::create_role;
+use super::super::session::{Call, Lease, literal};
+use super::{Logical, SHORT, definitions, names};
+use crate::error::EngineError;
+
+/// The prefix of a subscription's own role. The database's OID follows.
+pub(super) const APPLIER: &str = "regent_apply_";
+const WRITES: &str = "SELECT,INSERT,UPDATE,DELETE,TRUNCATE";
+
+impl Logical {
+    pub(super) async fn subscribe(&self, database: &str) -> Result<(), EngineError> {
+        let slot = literal(&self.make_slots(database).await?);
+        let (there, here, call) = (self.there(database), self.here(database), Call::new("subscribe to the source server", SHORT));
+        let (source_options, mut session) = (there.connect(call).await?.default_options().await?, here.connect(call).await?);
+        // From version 16 on, the worker becomes each table's owner. That fails if policies or privileges keep an owner out.
+        let keeps_out = definitions::named(&format!("c.relkind = 'r' AND (c.relforcerowsecurity OR {})", lacks("c.relowner")));
+        let can_switch = session.major() >= Some(16);
+        let needs_role = !can_switch || !session.rows(&keeps_out).await?.is_empty();
+        let as_role = if needs_role && can_switch { ", run_as_owner = true, password_required = false" } else { "" };
+        // After an error it would begin again ten times a second.
+        let options = format!(
+            "slot_name = {slot}, create_slot = false, synchronous_commit = off, streaming = off, disable_on_error = true"
+        );
+        // It goes to all members, whose servers each run in a data directory of their own.
+        let (name, conninfo) = (&self.name, literal(&self.conninfo(database, Path::new(""), &source_options)));
+        // A worker takes no startup options. The role's setting overrides that of the database.
+        let owner =
+            if needs_role { self.give_to_role(&mut session).await? } else { "ALTER ROLE regent SET role = 'none'".to_owned() };
+        session
+            .run(&format!(
+                "CREATE SUBSCRIPTION {name} CONNECTION {conninfo} PUBLICATION {name} WITH ({options}{as_role}); {owner}"
+            ))
+            .await
+    }
+
+    /// Statements that give the subscription to a role which has the ordinary owners' privileges and may write every table.
+    async fn give_to_role(&self, session: &mut Lease<'_>) -> Result<String, EngineError> {
+        let oid = names(session, "SELECT oid AS name FROM pg_database WHERE datname = current_database()").await?.concat();
+        let (role, name, tables) = (format!("{APPLIER}{oid}"), &self.name, definitions::relations() + " AND c.relkind = 'r'");
+        let owners = format!(
+            "SELECT rolname AS name FROM pg_roles WHERE NOT rolsuper AND rolname !~ '^pg_' AND oid IN (SELECT relowner FROM {tables})"
+        );
+        let create = create_role(&role, "BYPASSRLS", &names(session, &owners).await?.into_iter().collect());
+        // Version 15 gives a subscription only to a superuser.
+        Ok(format!(
+            "{create}; ALTER ROLE {role} SUPERUSER; ALTER SUBSCRIPTION {name} OWNER TO {role}; ALTER ROLE {role} NOSUPERUSER; \
+             GRANT USAGE ON SCHEMA {name} TO {role}; GRANT {WRITES} ON {name}.marks TO {role}; \
+             DO $$ DECLARE what text; BEGIN FOR what IN SELECT '{WRITES} ON ' || c.oid::regclass FROM {tables} AND {} \
+             UNION SELECT 'USAGE ON SCHEMA ' || n.oid::regnamespace FROM {tables} AND NOT has_schema_privilege('{role}', n.oid, 'USAGE') \
+             LOOP EXECUTE format('GRANT %s TO {role}', what); END LOOP; END $$",
+            lacks(&literal(&role))
+        ))
+    }
+}
+
+/// A condition on a table `c`: `role` cannot apply every kind of change to it.
+fn lacks(role: &str) -> String {
+    format!("EXISTS (SELECT FROM unnest('{{{WRITES}}}'::text[]) may WHERE NOT has_table_privilege({role}, c.oid, may))")
+}

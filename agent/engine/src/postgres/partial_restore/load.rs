@@ -1,0 +1,103 @@
+//! Loads a part into the primary, each object with the privileges of its owner.
+
+use std::collections::BTreeSet;
+
+use super::script::{Plan, Source};
+use super::{DOING, LONG};
+use crate::error::{EngineError, Fault};
+use crate::partial_restore::{Primary, STAGING};
+use crate::postgres::as_owner::{Archive, Ids, OwnerLogin, RestoreTarget};
+use crate::postgres::session::{Call, Lease};
+use crate::postgres::{Postgres, compare};
+
+/// The work around the transaction that loads a table.
+#[derive(Default)]
+pub(super) struct TableLoad {
+    /// Empty for a superuser.
+    pub(super) owner: BTreeSet<String>,
+    /// The tables with their indexes, constraints and sequences.
+    pub(super) parts: Ids,
+    pub(super) statistics: Ids,
+    pub(super) create_schemas: String,
+    /// What the tables need and the primary lacks. These objects may have other owners.
+    pub(super) missing: Ids,
+    pub(super) set_sequences: String,
+    /// Drops the schemas and the missing objects again, in no particular order.
+    pub(super) undo: Vec<String>,
+}
+
+impl TableLoad {
+    pub(super) async fn run(
+        &self,
+        plan: &Plan,
+        source: &mut Source<'_>,
+        live: &Postgres,
+        primary: &Primary<'_>,
+    ) -> Result<(), EngineError> {
+        let to = RestoreTarget { admin: live.quietly_in(&plan.database), is_live: true };
+        let archive = source.archive(&plan.options, "--schema-only").await?;
+        let mut admin = to.admin.connect(Call::new(DOING, LONG)).await?;
+        let loaded = async {
+            admin.run(&self.create_schemas).await?;
+            archive.restore(&mut source.session, &to, &archive.toc.select(&self.missing)).await?;
+            admin.run(&self.set_sequences).await?;
+            let mut login = to.admin.clone();
+            if !self.owner.is_empty() {
+                let owner = OwnerLogin::create(&mut source.session, &mut admin, &self.owner, &self.parts).await?;
+                login = login.unprivileged(&owner.name, &owner.password);
+            }
+            let login = login.for_tool(primary.loader_dir.join("part.pgpass"), &admin.default_options().await?);
+            plan.load(source, primary, login).await
+        };
+        if let Err(error) = Box::pin(loaded).await {
+            self.undo(&mut admin).await;
+            return Err(error);
+        }
+        let finished = self.finish(&archive, &mut source.session, &to).await;
+        finished.map_err(|error| error.about("the table is restored and verified, but its privileges or statistics are not"))
+    }
+
+    /// Only a superuser can repeat what another role has granted.
+    async fn finish(&self, archive: &Archive<'_>, source: &mut Lease<'_>, to: &RestoreTarget) -> Result<(), EngineError> {
+        let mut entries = archive.toc.select(&self.parts);
+        entries.retain(|entry| entry.is_acl());
+        entries.extend(archive.toc.select(&self.statistics));
+        archive.restore(source, to, &entries).await
+    }
+
+    /// Nothing cascades, so an object that a client has begun to use stays.
+    async fn undo(&self, admin: &mut Lease<'_>) {
+        let mut left: Vec<&String> = self.undo.iter().collect();
+        loop {
+            let tried = left.len();
+            for statement in std::mem::take(&mut left) {
+                left.extend(admin.run(statement).await.is_err().then_some(statement));
+            }
+            if left.len() == tried {
+                return;
+            }
+        }
+    }
+}
+
+/// Loads the staging database, compares it, and runs `publish`, which gives it its name.
+pub(super) async fn database(plan: &Plan, source: &mut Source<'_>, live: &Postgres, publish: &str) -> Result<(), EngineError> {
+    let (home, call) = (live.quietly_in("postgres").without("synchronous_commit"), Call::new(DOING, LONG));
+    let to = RestoreTarget { admin: live.quietly_in(STAGING), is_live: false };
+    let archive = source.archive(&plan.options, "--compress=1").await?;
+    archive.create_database(&mut source.session, &home).await?;
+    archive.restore(&mut source.session, &to, &archive.toc.all()).await?;
+    if let Some(object) = difference(plan, &mut source.session, to.admin.connect(call).await?).await? {
+        return Err(call.error(Fault::Server, format!("the copy differs from the backup: {object}")));
+    }
+    home.connect(call).await?.run(publish).await
+}
+
+async fn difference(plan: &Plan, source: &mut Lease<'_>, mut copy: Lease<'_>) -> Result<Option<String>, EngineError> {
+    for (relation, digest) in &plan.digests {
+        if relation.digest(&mut copy).await? != *digest {
+            return Ok(Some(format!("the rows of {}", relation.name)));
+        }
+    }
+    compare::differing_definition(source, &mut copy).await
+}

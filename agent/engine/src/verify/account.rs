@@ -1,0 +1,78 @@
+//! The account of consistency checks on MySQL and MariaDB. It has only `SELECT`, so it cannot call a stored function.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use regent_core::EngineKind;
+
+use super::{ACCOUNT, waits_for_account};
+use crate::config::Secret;
+use crate::error::EngineError;
+use crate::mysql_family::session::{Call, PersistentConnection, Target};
+use crate::user_accounts::native_hash;
+
+/// `ER_ACCESS_DENIED_ERROR`, `ER_SPECIFIC_ACCESS_DENIED_ERROR`, and two more that an unknown account may get.
+const LOGIN_REFUSED: [u16; 4] = [1045, 1227, 1524, 1698];
+
+/// A change of accounts blocks logins until its commit is acknowledged. A replica that is not yet connected could never do that.
+const MYSQL_CAN_COMMIT: &str = "SELECT NOT @@GLOBAL.read_only AND (NOT @@GLOBAL.rpl_semi_sync_source_enabled \
+    OR VARIABLE_VALUE + 0 >= @@GLOBAL.rpl_semi_sync_source_wait_for_replica_count) AS can \
+    FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Rpl_semi_sync_source_clients'";
+
+pub(super) struct CheckAccount {
+    kind: EngineKind,
+    pub(super) admin: Target,
+    setup: String,
+    kept: Mutex<Option<Arc<PersistentConnection>>>,
+}
+
+impl CheckAccount {
+    /// `setup` runs in each session of the account.
+    pub(super) fn new(kind: EngineKind, admin: Target, setup: String) -> Self {
+        Self { kind, admin, setup, kept: Mutex::default() }
+    }
+
+    pub(super) fn disconnect(&self) {
+        *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    /// Creates the account if its login is refused.
+    pub(super) async fn connection(&self, call: &Call) -> Result<Arc<PersistentConnection>, EngineError> {
+        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(kept) = kept
+            && kept.lock(call).await.is_ok()
+        {
+            return Ok(kept);
+        }
+        // This login also finds out which password is current.
+        let mut admin = self.admin.connect(call).await?;
+        let password = Secret::new(self.admin.password().reveal());
+        let target = self.admin.for_user(ACCOUNT, &password).with_setup(&self.setup);
+        let connection = Arc::new(PersistentConnection::new(target.with_setup("SET SESSION TRANSACTION READ ONLY")));
+        match connection.lock(call).await.map(drop) {
+            Err(refused) if LOGIN_REFUSED.contains(&refused.number) => {
+                let create = match self.kind {
+                    EngineKind::Mariadb => on_mariadb(&password),
+                    _ if admin.row(call, MYSQL_CAN_COMMIT).await?.is_some_and(|row| row.flag("can")) => {
+                        crate::mysql::check_account(&password).join("; ")
+                    }
+                    _ => return Err(waits_for_account(&refused.error)),
+                };
+                tracing::info!(account = ACCOUNT, "Creating the account for consistency checks");
+                admin.run(call, &create).await?;
+            }
+            other => other?,
+        }
+        *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&connection));
+        Ok(connection)
+    }
+}
+
+/// Each member creates its own, outside the binlog. No password policy can refuse a row. Access bit 1 is `SELECT`.
+fn on_mariadb(password: &Secret) -> String {
+    format!(
+        "SET SESSION sql_log_bin = 0; REPLACE INTO mysql.global_priv (Host, User, Priv) VALUES ('127.0.0.1', '{ACCOUNT}', \
+         JSON_OBJECT('access', 1, 'password_lifetime', 0, 'plugin', 'mysql_native_password', 'authentication_string', '{}')); \
+         FLUSH PRIVILEGES",
+        native_hash(password.reveal())
+    )
+}
