@@ -1,0 +1,216 @@
+"""Regent's operations on a database full of tripwires, which an ordinary account owns."""
+
+import os
+import re
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from cluster import PROGRAMS, Cluster
+from commands import CHAOS, Failed, run, wait_for
+from machine import PASSWORD, POSTGRES, VERSIONS, Install
+from operating import wait_in_sync
+from standalone import Standalone
+from test_migration import adopt, cut_over
+
+TRIPWIRES = Path(__file__).with_name(f"tripwires_{'postgres' if POSTGRES else 'mysql'}.sql").read_text()
+SETTINGS = {} if POSTGRES else {"log_bin_trust_function_creators": "ON"}
+# Another owner, whose table a DBA has put into a schema where that owner may create nothing.
+OTHER_OWNER = """
+CREATE TABLE ledger (id int PRIMARY KEY); INSERT INTO ledger VALUES (7); ALTER TABLE ledger OWNER TO ops;
+REVOKE CONNECT ON DATABASE app FROM PUBLIC"""
+OWNERS_SETTINGS = ("role = app", "search_path = public, pg_catalog", "quote_all_identifiers = on", "array_nulls = off")
+
+
+def as_app(db):
+    return replace(db, user="app")
+
+
+def plant(db):
+    if POSTGRES:
+        db.sql(f"CREATE ROLE ops; {OTHER_OWNER}")
+    as_app(db).sql(TRIPWIRES)
+
+
+def impose_settings(db):
+    if POSTGRES:
+        as_app(db).sql("".join(f"ALTER DATABASE app SET {setting};" for setting in OWNERS_SETTINGS))
+
+
+def fired(home, db):
+    record = (home / "log").read_text(errors="replace") if POSTGRES else db.sql("SELECT @@innodb_buffer_pool_filename")
+    return set(re.findall(r"TRIPWIRE [A-Z ]+ ran as \S+", record))
+
+
+def assert_none_fired(cluster):
+    assert not [found for member in cluster.members if (found := fired(member.home, member.admin()))]
+
+
+def assert_verified(cluster):
+    cluster.ctl("verify", "--wait", "3m")
+    assert not re.search(r"orders|lines|ledger", cluster.ctl("verify"))
+
+
+@contextmanager
+def swapping(db):
+    """Keeps putting a view under a table's name."""
+    stop, swap = threading.Event(), "RENAME TABLE swapped TO x, stand_in TO swapped, x TO stand_in; DO SLEEP(0.02);" * 20
+    with ThreadPoolExecutor() as pool:
+        swaps = pool.submit(lambda: POSTGRES or [as_app(db).sql(swap) for _ in iter(stop.is_set, True)])
+        try:
+            yield
+        finally:
+            stop.set()
+        swaps.result()
+
+
+@pytest.fixture(scope="module")
+def planted():
+    with Cluster(2) as cluster:
+        cluster.database["server_settings"] = SETTINGS
+        cluster.config["verify_percent"] = 50
+        cluster.start().wait_for_base()
+        plant(cluster.db)
+        yield cluster
+
+
+@pytest.fixture
+def shop(planted):
+    yield planted
+    assert_none_fired(planted)
+
+
+@pytest.fixture
+def source():
+    with Standalone(settings="".join(f"{name} = {value}" for name, value in SETTINGS.items())) as source:
+        source.db.sql(
+            f"CREATE USER app PASSWORD '{PASSWORD}'; ALTER DATABASE app OWNER TO app"
+            if POSTGRES
+            else f"CREATE USER app IDENTIFIED BY '{PASSWORD}'; GRANT ALL ON app.* TO app"
+        )
+        plant(source.db)
+        yield source
+
+
+def test_a_tripwire_fires_for_a_superuser(source):
+    with pytest.raises(Failed, match="TRIPWIRE"):
+        source.db.sql("SELECT * FROM seen")
+    assert fired(source.home, source.db)
+
+
+def test_consistency_check(shop):
+    assert_verified(shop)
+    if POSTGRES:
+        assert "folded index ran as regent_check" in (shop.first.home / "log").read_text()
+    with swapping(shop.db):
+        assert_verified(shop)
+
+
+def test_backup_and_restore_drill(shop):
+    impose_settings(shop.db)
+    assert_verified(shop)
+    shop.back_up()
+    assert "The drill passed" in shop.restore("--drill")
+
+
+def test_partial_restores(shop):
+    at, app = f"--at={shop.archived()}", as_app(shop.db)
+    shop.restore(at, "--only=app", "--as=whole")
+    assert app.sql("SELECT count(*) FROM seen", "whole") == "3"
+    shop.restore(at, "--only=app.orders", "--as=beside")
+    assert app.sql("SELECT count(*) FROM beside.orders") == "3"
+
+
+@pytest.mark.engines("postgres")
+def test_dropped_tables_return_with_their_owners_and_no_privilege_stays(shop):
+    def schema(database):
+        dump = shop.db.tool("pg_dump", "--role=postgres", database)
+        return [line for line in dump.splitlines() if not line.startswith("\\")]
+
+    at, before = f"--at={shop.archived()}", schema("app")
+    as_app(shop.db).sql("DROP TABLE folded.lines, folded.part, ledger")
+    for home, table in (("folded", "lines"), ("folded", "part"), ("public", "ledger")):
+        shop.restore(at, f"--only=app.{home}.{table}", f"--as={home}")
+    shop.restore(at, "--only=app", "--as=again")
+    assert schema("app") == before
+    assert schema("again") == before
+    assert shop.db.sql("SELECT rolname FROM pg_roles WHERE rolname ~ '^regent_load_'") == ""
+
+
+def test_switchover_and_reclone(shop):
+    wait_in_sync(shop)
+    former = shop.primary()
+    shop.ctl("switchover", "--yes")
+    wait_in_sync(shop)
+    assert_none_fired(shop)
+    shop.ctl("reinit", former.name, "--yes", "--force")
+    wait_in_sync(shop)
+
+
+def test_adoption(source):
+    with Cluster(backups=False) as cluster:
+        if POSTGRES:
+            cluster.database["client_rules_file"] = cluster.home / "client-rules.conf"
+        impose_settings(source.db)
+        cluster.database["server_settings_file"] = cluster.home / "server-settings.yaml"
+        cluster.first.regent(*source.adoption(), "--stop", "--dry-run")
+        assert not fired(source.home, source.db)
+        adopt(cluster, source)
+        assert_none_fired(cluster)
+
+
+@pytest.mark.parametrize("row_security", ["NO FORCE", "FORCE"] if POSTGRES else [None])
+def test_online_migration(source, row_security):
+    with Cluster(backups=False) as cluster:
+        cluster.config["move_in"] = source.migration() | ({"logical": True} if POSTGRES else {})
+        if POSTGRES:
+            as_app(source.db).sql(f"ALTER TABLE orders {row_security} ROW LEVEL SECURITY")
+            # Where the subscription needs a role of its own, that role has the privileges of all ordinary owners.
+            source.db.sql("ALTER TABLE ledger OWNER TO postgres")
+        impose_settings(source.db)
+        cluster.first.regent("move-in")
+        cluster.first.start()
+        wait_for("the copy", lambda: cluster.ctl("take-over", "--dry-run"), 150, pause=2)
+        as_app(source.db).sql("INSERT INTO orders (id) VALUES (4)")
+        assert not fired(source.home, source.db)
+        cut_over(cluster)
+        assert as_app(cluster.db).sql("SELECT count(*) FROM seen") == "4"
+        assert_none_fired(cluster)
+
+
+@pytest.mark.engines("postgres")
+def test_major_upgrade():
+    old, new = (Install(version, beside=(VERSIONS[-1], VERSIONS[0])) for version in (VERSIONS[0], VERSIONS[-1]))
+    upgrade = ("upgrade", f"--to={new.server.removesuffix('/postgres')}")
+    functions = "SELECT proname, proconfig FROM pg_proc WHERE proowner = 'app'::regrole ORDER BY 1"
+    with Cluster(install=old, backups=False) as cluster:
+        plant(cluster.start().db)
+        impose_settings(cluster.db)
+        with pytest.raises(Failed, match="would run the function trip"):
+            cluster.first.regent(*upgrade, "--rehearse")
+        before = as_app(cluster.db).sql(f"DROP SCHEMA folded CASCADE; {functions}")
+        cluster.stop()
+        cluster.first.regent(*upgrade)
+        cluster.install = new
+        assert cluster.start().db.sql(functions) == before
+        assert as_app(cluster.db).sql("INSERT INTO orders DEFAULT VALUES RETURNING computed") == "4"
+
+
+def test_a_cluster_of_the_previous_release_gets_the_account():
+    with Cluster(3, backups=False) as cluster:
+        cluster.database["server_settings"] = SETTINGS
+        cluster.config["verify_percent"] = 50
+        cluster.programs = Path(os.environ.get("REGENT_PREVIOUS") or run(CHAOS / "programs.sh", "0207943d", quiet=True).strip())
+        cluster.start().programs = PROGRAMS
+        primary = cluster.primary()
+        for member in sorted(cluster.members, key=lambda member: member is primary):
+            wait_in_sync(cluster)
+            member.stop()
+            member.start()
+        wait_in_sync(cluster)
+        plant(cluster.db)
+        assert_verified(cluster)
+        assert_none_fired(cluster)
