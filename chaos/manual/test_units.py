@@ -83,7 +83,7 @@ def check_confinement():
     assert as_supervisor("db2", "touch /srv/elsewhere")
     for command in ("touch /usr/bin/x", "touch /etc/regent/x", "grep . /etc/regent/token", "cat /etc/regent/tls/m2.key"):
         assert not as_supervisor("db2", command), command
-    assert not run("db1", "find /var/backups/regent -mindepth 1 -perm /o=rwx").strip()
+    run("db1", "stat -c %a /var/backups/regent/shop /var/backups/regent/shop/*/founding.json", "750\n640")
 
     # db2 keeps the manual's stricter settings for the rest of the test.
     strict = (CHAOS.parent / "docs/security/systemd.md").read_text().split("```ini\n")[1].split("```")[0]
