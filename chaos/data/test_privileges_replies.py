@@ -64,6 +64,7 @@ def test_only_messages_are_withheld(shop):
     for path in STATUS[:-1]:
         reply = get(shop.primary(), path)
         assert set(re.findall(r'"(\w+)":\[?"[^"]*details withheld', reply)) <= MESSAGES
+    assert "withheld" not in get(shop.primary(), "/metrics")
     public, full = (json.loads(get(shop.first, "/cluster", token)) for token in (None, PASSWORD))
     assert public.keys() == full.keys()
     assert public["status"] == "details withheld" != full["status"]
@@ -113,20 +114,6 @@ def test_file_contents(shop):
         (shop.home / "rules").write_text(RULES)
 
 
-def test_database_name(shop):
-    replica = replicas(shop)[0]
-    shop.db.sql("CREATE DATABASE planted_database")
-    shop.db.sql("CREATE TABLE t (n int PRIMARY KEY)", "planted_database")
-    wait_for_success("the table", lambda: replica.admin().sql("SELECT * FROM t", "planted_database"))
-    # An agent measures the databases at its start, and then every five minutes.
-    replica.stop()
-    replica.start()
-    wait_in_sync(shop)
-    assert_private(replica, "/metrics", "planted_database")
-    public, full = (re.findall(r'database="(.*?)"', get(replica, "/metrics", token)) for token in (None, PASSWORD))
-    assert len(set(public)) == len(full)
-
-
 def test_table_name(shop):
     table = quoted("planted_table\x1b[2J\x9b2J\nforged")
     shop.db.sql(f"CREATE TABLE {table} (n int PRIMARY KEY); INSERT INTO {table} VALUES (1)")
@@ -156,9 +143,10 @@ def test_server_output(shop):
 
 
 @pytest.mark.engines("postgres")
-def test_replication_slot(shop):
-    shop.db.sql("SELECT pg_create_logical_replication_slot('planted_slot', 'pgoutput')")
-    assert_private(shop.primary(), "/metrics", "planted_slot")
+def test_alerts_can_select_by_database_and_slot(shop):
+    shop.db.sql("SELECT pg_create_logical_replication_slot('orders', 'pgoutput')")
+    labels = ('database="app"', 'slot="orders"')
+    wait_for("the labels", lambda: all(label in get(shop.primary(), "/metrics") for label in labels), 60)
 
 
 @pytest.mark.engines("mysql", "mariadb")

@@ -41,6 +41,7 @@ fn is_public(path: &[String]) -> bool {
         (_, "held" | "position" | "stored") | ("held", _) => "mysql mariadb",
         (_, "certificate") => "signed_by believes",
         (_, "line") => "cluster",
+        ("capture", "slots") => "name",
         ("builds", _) => "version commit",
         ("servers", _) => "anchors pin database_ca",
         ("/cluster", "sync") => "mode floor",
@@ -55,9 +56,10 @@ fn is_public(path: &[String]) -> bool {
     public.split_ascii_whitespace().any(|name| name == field)
 }
 
+/// Users choose the names in `database` and `slot`, but their alerts select by them.
 fn is_public_label(label: &str) -> bool {
-    const PUBLIC: &str = "active cluster commit direction kind member method mode operation phase port probe reason result role \
-                          version what";
+    const PUBLIC: &str = "active cluster commit database direction kind member method mode operation phase port probe reason \
+                          result role slot version what";
     PUBLIC.split_ascii_whitespace().any(|name| name == label)
 }
 
@@ -194,6 +196,17 @@ mod tests {
         assert_eq!(withhold("x [DiskFull] [secret] y [LoginFailed]"), "details withheld [DiskFull] [LoginFailed]");
         assert_eq!(withhold("silent for 9 s; secret"), "silent: details withheld [MemberUnreachable]");
         assert_eq!(public("", &format!("secret: {DATA_OF_NEWER}")), format!("{DATA_OF_NEWER}: details withheld [DataTooNew]"));
+    }
+
+    #[test]
+    fn an_unlisted_label_is_numbered() {
+        let registry = prometheus::Registry::new();
+        let rows = prometheus::GaugeVec::new(prometheus::Opts::new("rows", "Rows."), &["database", "table"]).unwrap();
+        registry.register(Box::new(rows.clone())).unwrap();
+        rows.with_label_values(&["app", "secret_a"]).set(1.0);
+        rows.with_label_values(&["app", "secret_b"]).set(2.0);
+        let text = prometheus::TextEncoder::new().encode_to_string(&Audience::Anonymous.metrics(registry.gather())).unwrap();
+        assert!(text.contains(r#"rows{database="app",table="withheld-2"} 2"#) && !text.contains("secret"), "{text}");
     }
 
     #[test]
