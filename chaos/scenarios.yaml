@@ -320,6 +320,32 @@ rows:
     seconds: 240
     run: chaos/data/run.sh $ENGINE test_errant.py
 
+  # What a less privileged user can make Regent do
+  - name: privileges/database
+    needs: [root, micromamba]
+    seconds: 420
+    run: chaos/data/run.sh $ENGINE test_privileges_database.py
+  - name: privileges/files
+    needs: [root, micromamba]
+    seconds: 300
+    run: chaos/data/run.sh $ENGINE test_privileges_files.py
+  - name: privileges/replies
+    needs: [root, micromamba]
+    seconds: 120
+    run: chaos/data/run.sh $ENGINE test_privileges_replies.py
+  - name: privileges/addresses
+    needs: [root, micromamba]
+    seconds: 90
+    run: chaos/proxy/run.sh $ENGINE test_privileges_addresses.py
+  - name: privileges/proxy
+    needs: [root, micromamba]
+    seconds: 60
+    run: chaos/proxy/run.sh $ENGINE test_tripwires.py
+  - name: proxy/differential
+    needs: [root, micromamba]
+    seconds: 150
+    run: chaos/proxy/run.sh $ENGINE test_differential.py -s
+
   # Migration and change data capture
   - name: adopt
     needs: [root]
