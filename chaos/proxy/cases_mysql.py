@@ -58,6 +58,9 @@ moves("role/none_despite_a_default", ["SET ROLE NONE"], "SELECT CURRENT_ROLE()",
 moves("database/use", ["USE other"], PLACE, "other")
 moves("database/none", [], "SELECT DATABASE()", None, database=None)
 moves("last_insert_id", ["INSERT numbers VALUES ()"], "SELECT LAST_INSERT_ID(), LAST_INSERT_ID() > 0")
+for kind in ("UNSIGNED", "CHAR CHARSET latin1"):
+    setup = [f"SET @v = CAST({value} AS {kind})" for value in ("1", "NULL")]
+    moves(f"null_after_a_value/{kind.split()[0]}", setup, "SELECT IFNULL(@v, 1), COLLATION(@v)")
 moves("autocommit_off", ["SET autocommit = 0"], "SELECT @@autocommit", 0)
 moves("unlocked_tables", ["LOCK TABLES place READ", "UNLOCK TABLES"], "SELECT 1")
 moves("multiple_results", [], "CALL result(); DO 1; SELECT 2", 1)

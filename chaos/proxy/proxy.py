@@ -91,6 +91,11 @@ def wait_for_replicas(cluster: Cluster) -> dict[str, Any]:
     return wait_for("healthy replicas", status, pause=0.1)
 
 
+def wait_for_sync_set(cluster: Cluster) -> None:
+    """A switchover is refused until the replicas have joined it."""
+    wait_for("a complete sync set", lambda: all(get(member.ports["api"], "/read-only-sync") for member in cluster.members))
+
+
 def switch_over(cluster: Cluster, *flags: str) -> dict[str, Any]:
     """Promotes the next member in turn, and returns that entry of the history."""
     before = wait_for_replicas(cluster)

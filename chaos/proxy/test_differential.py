@@ -12,7 +12,7 @@ import pytest
 from cluster import Cluster
 from generator import HARD, PLAIN, generate
 from machine import POSTGRES, SEED
-from proxy import Proxy, switch_over
+from proxy import Proxy, switch_over, wait_for_sync_set
 from replay import Replay
 from session import SERVER_PORT, background
 
@@ -32,6 +32,7 @@ def run_round(cluster, proxy, scripts):
         replay.script.steps.append(f"SELECT {SERVER_PORT}")
         background(replay.run_until, replay.script.switchover_at).result(90)
         assert not replay.closed_for, replay.script
+    wait_for_sync_set(cluster)
     switch_over(cluster)
     port = cluster.primary().ports["database"]
     for replay in replays:

@@ -10,7 +10,7 @@ from client import SUPERUSER, Client
 from cluster import Cluster
 from commands import wait_for
 from machine import ENGINE, PASSWORD, POSTGRES
-from proxy import Proxy, switch_over
+from proxy import Proxy, switch_over, wait_for_sync_set
 from session import ERRORS, SERVER_PORT, SET_TENANT, TENANT, Session
 
 POSTGRES_TRIPWIRES = """
@@ -90,6 +90,7 @@ def fired(cluster):
 def assert_a_switchover_fires_nothing(cluster, sessions):
     """Returns the number of sessions that have moved."""
     before, moved = fired(cluster), 0
+    wait_for_sync_set(cluster)
     cluster.ctl("switchover", "--dry-run")
     switch_over(cluster)
     for session in sessions:

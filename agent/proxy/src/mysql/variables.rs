@@ -130,7 +130,7 @@ pub(super) async fn read(connection: &mut Connection<'_>, names: Vec<String>) ->
     for ((name, values), column) in names.into_iter().zip(row.chunks(3)).zip(response.columns.iter().step_by(3)) {
         let value = match &values[1] {
             None if name.starts_with("@@") => Some("NULL".to_owned()),
-            None => null_literal(*column, text(&values[2])?),
+            None => typed_null(&name, *column, text(&values[2])?),
             Some(value) if name.starts_with("@@") => system_literal(column.0, value),
             Some(value) => user_literal(*column, value, text(&values[2])?),
         };
@@ -158,16 +158,16 @@ fn user_literal((kind, flags): (ColumnType, ColumnFlags), value: &[u8], collatio
     })
 }
 
-/// A variable that is NULL still has a type.
-fn null_literal((kind, flags): (ColumnType, ColumnFlags), collation: &str) -> Option<String> {
+/// A variable that is NULL still has a type. On MySQL, its sign and collation are those of its last value, so it gets one first.
+fn typed_null(name: &str, (kind, flags): (ColumnType, ColumnFlags), collation: &str) -> Option<String> {
     let numeric = match kind {
         ColumnType::MYSQL_TYPE_DOUBLE => "DOUBLE",
         ColumnType::MYSQL_TYPE_NEWDECIMAL => "DECIMAL",
         _ if kind.is_numeric_type() && flags.contains(ColumnFlags::UNSIGNED_FLAG) => "UNSIGNED",
         _ if kind.is_numeric_type() => "SIGNED",
-        _ => return Some(format!("IF(0, {}, NULL)", user_literal((kind, flags), &[], collation)?)),
+        _ => return user_literal((kind, flags), &[], collation).map(|empty| format!("{empty}, {name} = IF(0, {empty}, NULL)")),
     };
-    Some(format!("CAST(NULL AS {numeric})"))
+    Some(format!("CAST(0 AS {numeric}), {name} = CAST(NULL AS {numeric})"))
 }
 
 /// Text that needs no quotes.
