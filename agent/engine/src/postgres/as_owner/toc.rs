@@ -90,7 +90,10 @@ impl Toc {
 
     /// The entries that create the database itself.
     pub(super) fn database(&self) -> Vec<&Entry> {
-        self.select(&self.ids.values().copied().filter(|id| id.0 == DATABASES).collect())
+        let mut entries = self.select(&self.ids.values().copied().filter(|id| id.0 == DATABASES).collect());
+        // `pg_restore --create` runs this entry even if it is not listed, and then before the database exists.
+        entries.extend(self.entries.iter().find(|entry| entry.id == (0, 0) && entry.text.starts_with("DATABASE PROPERTIES ")));
+        entries
     }
 
     /// Groups `entries` by the roles that restore them. Fails with an entry whose owner is unknown.
