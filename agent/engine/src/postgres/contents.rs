@@ -281,7 +281,8 @@ impl Reader {
 
 fn for_scans(target: Target) -> Target {
     let target = super::compare::exact(target).with("enable_seqscan", "off").with("lock_timeout", "200");
-    target.with("statement_timeout", &STATEMENT.as_millis().to_string())
+    // The server warns at each login if the database sets a role that the account cannot take.
+    target.with("client_min_messages", "error").with("statement_timeout", &STATEMENT.as_millis().to_string())
 }
 
 /// A column's value as a number. By the output function of its type: a cast could be a function of the user's.
