@@ -41,7 +41,7 @@ def impose_settings(db):
 
 
 def fired(home, db):
-    record = (home / "log").read_text(errors="replace") if POSTGRES else db.sql("SELECT @@innodb_buffer_pool_filename")
+    record = (home / "log").read_text(errors="replace") if POSTGRES else db.sql("SELECT @@general_log_file")
     return set(re.findall(r"TRIPWIRE [A-Z ]+ ran as \S+", record))
 
 
