@@ -17,7 +17,6 @@ from standalone import Standalone
 from test_migration import adopt, cut_over
 
 TRIPWIRES = Path(__file__).with_name(f"tripwires_{'postgres' if POSTGRES else 'mysql'}.sql").read_text()
-SETTINGS = {} if POSTGRES else {"log_bin_trust_function_creators": "ON"}
 # Another owner, whose table a DBA has put into a schema where that owner may create nothing.
 OTHER_OWNER = """
 CREATE TABLE ledger (id int PRIMARY KEY); INSERT INTO ledger VALUES (7); ALTER TABLE ledger OWNER TO ops;
@@ -70,7 +69,6 @@ def swapping(db):
 @pytest.fixture(scope="module")
 def planted():
     with Cluster(2) as cluster:
-        cluster.database["server_settings"] = SETTINGS
         cluster.config["verify_percent"] = 50
         cluster.start().wait_for_base()
         plant(cluster.db)
@@ -85,7 +83,7 @@ def shop(planted):
 
 @pytest.fixture
 def source():
-    with Standalone(settings="".join(f"{name} = {value}" for name, value in SETTINGS.items())) as source:
+    with Standalone(settings="" if POSTGRES else "log_bin_trust_function_creators = ON") as source:
         source.db.sql(
             f"CREATE USER app PASSWORD '{PASSWORD}'; ALTER DATABASE app OWNER TO app"
             if POSTGRES
@@ -201,7 +199,6 @@ def test_major_upgrade():
 
 def test_a_cluster_of_the_previous_release_gets_the_account():
     with Cluster(3, backups=False) as cluster:
-        cluster.database["server_settings"] = SETTINGS
         cluster.config["verify_percent"] = 50
         cluster.programs = Path(os.environ.get("REGENT_PREVIOUS") or run(CHAOS / "programs.sh", "0207943d", quiet=True).strip())
         cluster.start().programs = PROGRAMS
