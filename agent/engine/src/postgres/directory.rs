@@ -350,7 +350,9 @@ pub(super) async fn run_job(host: &dyn Host, doing: &'static str, job: Job, dead
                 -1 => format!("it was killed, or took longer than {} min", deadline.as_secs().div_ceil(60)),
                 code => format!("exit code {code}"),
             };
-            Err(EngineError::new(doing, fault, format!("{how}: {}", last_lines(&tail, 4))))
+            // `pg_restore` prints the whole failed statement after its error.
+            let error = tail.split_once("Command was: ").map_or(&*tail, |(error, _)| error);
+            Err(EngineError::new(doing, fault, format!("{how}: {}", last_lines(error, 4))))
         }
         other => Err(EngineError::new(doing, Fault::Tool, format!("the supervisor answered {other:?}"))),
     }
