@@ -17,7 +17,8 @@ const OPTIONS: &str = "SELECT name, CASE name WHEN 'client_encoding' THEN getdat
 
 /// `PGOPTIONS` for every client program. A dump sets the other parameters that it depends on.
 pub(crate) const TOOL_OPTIONS: &str = "-c role=none -c statement_timeout=0 -c lock_timeout=0 -c local_preload_libraries= \
-    -c idle_in_transaction_session_timeout=0 -c default_transaction_read_only=off";
+    -c idle_in_transaction_session_timeout=0 -c default_transaction_read_only=off -c array_nulls=on \
+    -c transform_null_equals=off -c quote_all_identifiers=off";
 
 impl Lease<'_> {
     /// The `PGOPTIONS` that do the same as [`RESET`] for a client program in this session's database.
