@@ -124,17 +124,18 @@ def test_partial_restores(shop):
 
 @pytest.mark.engines("postgres")
 def test_dropped_tables_return_with_their_owners_and_no_privilege_stays(shop):
-    def schema(database):
-        dump = shop.db.tool("pg_dump", "--role=postgres", database)
+    def dumped(database):
+        # The harness ticks after the recovery target, and the WAL has a sequence ahead of its value.
+        dump = shop.db.tool("pg_dump", "--role=postgres", "--exclude-table-data=*.(tick|*_seq)", database)
         return [line for line in dump.splitlines() if not line.startswith("\\")]
 
-    at, before = f"--at={shop.archived()}", schema("app")
+    at, before = f"--at={shop.archived()}", dumped("app")
     as_app(shop.db).sql("DROP TABLE folded.lines, folded.part, ledger")
     for home, table in (("folded", "lines"), ("folded", "part"), ("public", "ledger")):
         shop.restore(at, f"--only=app.{home}.{table}", f"--as={home}")
     shop.restore(at, "--only=app", "--as=again")
-    assert schema("app") == before
-    assert schema("again") == before
+    assert dumped("app") == before
+    assert dumped("again") == before
     assert shop.db.sql("SELECT rolname FROM pg_roles WHERE rolname ~ '^regent_load_'") == ""
 
 
