@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::script::{Plan, Source};
+use super::script::{Contents, Plan, Source};
 use super::{DOING, LONG};
 use crate::error::{EngineError, Fault};
 use crate::partial_restore::{Primary, STAGING};
@@ -35,7 +35,7 @@ impl TableLoad {
         primary: &Primary<'_>,
     ) -> Result<(), EngineError> {
         let to = RestoreTarget { admin: live.quietly_in(&plan.database), is_live: true };
-        let archive = source.archive(&plan.options, "--schema-only").await?;
+        let archive = source.archive(&plan.options, Contents::Schema).await?;
         let mut admin = to.admin.connect(Call::new(DOING, LONG)).await?;
         let loaded = async {
             admin.run(&self.create_schemas).await?;
@@ -84,7 +84,7 @@ impl TableLoad {
 pub(super) async fn database(plan: &Plan, source: &mut Source<'_>, live: &Postgres, publish: &str) -> Result<(), EngineError> {
     let (home, call) = (live.quietly_in("postgres").without("synchronous_commit"), Call::new(DOING, LONG));
     let to = RestoreTarget { admin: live.quietly_in(STAGING), is_live: false };
-    let archive = source.archive(&plan.options, "--compress=1").await?;
+    let archive = source.archive(&plan.options, Contents::SchemaAndRows).await?;
     archive.create_database(&mut source.session, &home).await?;
     archive.restore(&mut source.session, &to, &archive.toc.all()).await?;
     if let Some(object) = difference(plan, &mut source.session, to.admin.connect(call).await?).await? {

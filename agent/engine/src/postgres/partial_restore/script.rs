@@ -21,6 +21,13 @@ use crate::postgres::session::{Call, Lease, Target, ToolLogin, literal};
 
 const BUFFER: usize = 256 << 10;
 
+/// What an archive holds.
+#[derive(Clone, Copy)]
+pub(super) enum Contents {
+    Schema,
+    SchemaAndRows,
+}
+
 pub(super) struct Plan {
     /// On the temporary server.
     pub(super) database: String,
@@ -165,11 +172,15 @@ impl<'a> Source<'a> {
         Ok(Self { host, config, login, session })
     }
 
-    /// Dumps the database into its own data directory. `contents` is one more argument for `pg_dump`.
-    pub(super) async fn archive(&mut self, options: &[String], contents: &str) -> Result<Archive<'a>, EngineError> {
-        let file = self.config.data_dir.join("regent_part.dump").display().to_string();
+    /// Dumps the database into its own data directory.
+    pub(super) async fn archive(&mut self, options: &[String], contents: Contents) -> Result<Archive<'a>, EngineError> {
+        let (name, option) = match contents {
+            Contents::Schema => ("regent_schema.dump", "--schema-only"),
+            Contents::SchemaAndRows => ("database.dump", "--compress=1"),
+        };
+        let file = self.config.data_dir.join(name).display().to_string();
         let args =
-            [options, &["--no-password", "--no-sync", "--format=custom", contents, "--file", &file].map(str::to_owned)].concat();
+            [options, &["--no-password", "--no-sync", "--format=custom", option, "--file", &file].map(str::to_owned)].concat();
         let (env, secret) = self.login.clone();
         run_job(self.host, "dump the backup", job(Tool::PgDump, args, (env, vec![secret]), [None, None]), LONG).await?;
         let mut archive = Archive::open((self.host, &self.config.run_dir), &mut self.session, file, LONG).await?;
@@ -179,7 +190,7 @@ impl<'a> Source<'a> {
     }
 
     async fn definitions(&mut self, ids: &Ids, script: &mut Script<'_>) -> Result<(), EngineError> {
-        let archive = self.archive(&[], "--schema-only").await?;
+        let archive = self.archive(&[], Contents::Schema).await?;
         let list = archive.list(&archive.toc.select(ids));
         let args = ["--file=-", "--use-list", &list.path.to_string_lossy(), &archive.file].map(str::to_owned).into();
         self.run(Tool::PgRestore, args, Some(list), script).await
