@@ -126,7 +126,7 @@ def test_partial_restores(shop):
 def test_dropped_tables_return_with_their_owners_and_no_privilege_stays(shop):
     def dumped(database):
         # The harness ticks after the recovery target, and the WAL has a sequence ahead of its value.
-        dump = shop.db.tool("pg_dump", "--role=postgres", "--exclude-table-data=*.(tick|*_seq)", database)
+        dump = shop.db.tool("pg_dump", "--role=postgres", "--exclude-table=public.tick", "--exclude-table-data=*.*_seq", database)
         return [line for line in dump.splitlines() if not line.startswith("\\")]
 
     at, before = f"--at={shop.archived()}", dumped("app")
