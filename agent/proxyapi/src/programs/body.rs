@@ -64,7 +64,7 @@ impl Findings {
             }
             previous = token;
         }
-        let ends_handler = tokens.contains(&"handler") && !tokens.contains(&"begin");
+        let ends_handler = tokens.iter().rfind(|token| matches!(**token, "handler" | "begin")) == Some(&"handler");
         self.replaced = if ends_handler { 0 } else { self.replaced | replaces };
         effects
     }
