@@ -10,8 +10,8 @@ use crate::error::EngineError;
 use crate::mysql_family::session::{Call, PersistentConnection, Target};
 use crate::user_accounts::native_hash;
 
-/// `ER_ACCESS_DENIED_ERROR`, `ER_SPECIFIC_ACCESS_DENIED_ERROR`, and two more that an unknown account may get.
-const LOGIN_REFUSED: [u16; 4] = [1045, 1227, 1524, 1698];
+/// `ER_ACCESS_DENIED_ERROR` and `ER_SPECIFIC_ACCESS_DENIED_ERROR`.
+const LOGIN_REFUSED: [u16; 2] = [1045, 1227];
 
 /// A change of accounts blocks logins until its commit is acknowledged. A replica that is not yet connected could never do that.
 const MYSQL_CAN_COMMIT: &str = "SELECT NOT @@GLOBAL.read_only AND (NOT @@GLOBAL.rpl_semi_sync_source_enabled \
@@ -48,8 +48,11 @@ impl CheckAccount {
         let password = Secret::new(self.admin.password().reveal());
         let target = self.admin.for_user(ACCOUNT, &password).with_setup(&self.setup);
         let connection = Arc::new(PersistentConnection::new(target.with_setup("SET SESSION TRANSACTION READ ONLY")));
+        // The server answers an unknown account with a random authentication method, so the error does not tell.
+        let find = format!("SELECT 1 FROM mysql.user WHERE user = '{ACCOUNT}' AND host = '127.0.0.1'");
+        let is_missing = admin.row(call, &find).await?.is_none();
         match connection.lock(call).await.map(drop) {
-            Err(refused) if LOGIN_REFUSED.contains(&refused.number) => {
+            Err(refused) if is_missing || LOGIN_REFUSED.contains(&refused.number) => {
                 let create = match self.kind {
                     EngineKind::Mariadb => on_mariadb(&password),
                     _ if admin.row(call, MYSQL_CAN_COMMIT).await?.is_some_and(|row| row.flag("can")) => {

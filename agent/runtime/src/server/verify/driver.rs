@@ -185,16 +185,14 @@ impl Driver {
 
     async fn ask(&self, primary: MemberId, ask: Ask) -> Told {
         match ask {
-            Ask::Tables(after) => {
-                let ours = match self.contents.tables(after.as_ref(), TABLES, ANSWER).await {
-                    Ok(ours) => ours,
-                    Err(error) => return Told::Not(error.to_string()),
-                };
-                match self.question(primary, Question::Tables(after)).await {
-                    Reply::Tables(theirs) => Told::Tables(theirs, ours),
-                    reply => told(reply),
-                }
-            }
+            // The primary comes first, because its answer creates the account that this replica reads with.
+            Ask::Tables(after) => match self.question(primary, Question::Tables(after.clone())).await {
+                Reply::Tables(theirs) => match self.contents.tables(after.as_ref(), TABLES, ANSWER).await {
+                    Ok(ours) => Told::Tables(theirs, ours),
+                    Err(error) => Told::Not(error.to_string()),
+                },
+                reply => told(reply),
+            },
             Ask::Primary { piece, settled } => told(self.question(primary, self.look_at(piece, settled, None)).await),
             Ask::Own { piece, reach } => match has_applied(self.contents.as_ref(), &reach, REACH).await {
                 Ok(()) => told(look(self.contents.as_ref(), &piece).await.0),
