@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::Reason;
 use crate::time::Clocks;
 
 /// In a crowd a probe may fail for so many health budgets: threads that spin for ever look like one, too.
@@ -134,6 +135,10 @@ impl Health {
     #[must_use]
     pub fn hangs(&self) -> bool {
         self.failing.contains_key(&ProbeKind::Kept)
+    }
+
+    pub(super) fn writes_fail_with(&self, reason: Reason) -> bool {
+        self.failing.get(&ProbeKind::Write).is_some_and(|failing| reason.is_in(&failing.error))
     }
 
     /// Whether some probe failed the last time.

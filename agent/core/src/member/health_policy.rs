@@ -38,6 +38,10 @@ impl Member {
         // While a change of accounts waits for its acknowledgement nobody can log in (MySQL); the replicas are to blame.
         let excused = kind == ProbeKind::Connect && self.sync.is_standing();
         self.health.note(kind, now, took, error.filter(|_| !excused));
+        if !self.is_serving() {
+            // A demoted server gets no more write probes, so their last failure would never end.
+            self.health.note(ProbeKind::Write, now, took, None);
+        }
     }
 
     pub(super) fn disk_probed(&mut self, stalled: bool) {
@@ -45,6 +49,11 @@ impl Member {
             // The primary must learn within its health budget whether the stall is shared.
             self.last_renew = None;
         }
+    }
+
+    /// Such a server may also be unable to list its replicas, or to send them its binlog or WAL.
+    pub(super) fn has_disk_fault(&self) -> bool {
+        self.stalls.disk || self.health.writes_fail_with(Reason::DiskFull) || self.health.writes_fail_with(Reason::DiskFailed)
     }
 
     pub(super) fn note_position(&mut self, now: Clocks, position: &Position) {
@@ -117,7 +126,9 @@ impl Member {
             return Some(patience);
         }
         let is_shared = candidates().any(|id| self.sync.peer(id, now).is_some_and(|peer| peer.stalled));
-        (!is_shared && !self.stalls.disk).then(|| patience.max(self.health_budget() * RESTART_PATIENCE))
+        // On a full disk the server still answers reads, and it would not start again.
+        let can_restart = !self.stalls.disk && !self.health.writes_fail_with(Reason::DiskFull);
+        (!is_shared && can_restart).then(|| patience.max(self.health_budget() * RESTART_PATIENCE))
     }
 
     /// The same for a replica. It doubles with each restart that did not help.

@@ -292,7 +292,7 @@ impl Member {
         }
         self.propose_again(now);
         self.measure_replicas();
-        if self.misses_renewals(now) || self.stalls.disk {
+        if self.misses_renewals(now) || self.has_disk_fault() {
             // The fault may be here. Degrading would rule out a failover, or take effect just when the replicas are back.
             self.sync.excuse_replicas(now);
         }

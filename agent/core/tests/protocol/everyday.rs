@@ -113,6 +113,17 @@ fn a_primary_that_hangs_does_not_say_that_nobody_else_has_the_data() {
     keeps_its_sync_set(60_000, |_| Input::Probed { kind: ProbeKind::Kept, took: Duration::from_millis(500), error: error() });
 }
 
+#[test]
+fn a_primary_with_a_full_or_failed_disk_does_not_degrade() {
+    for reason in [regent_core::Reason::DiskFull, regent_core::Reason::DiskFailed] {
+        keeps_its_sync_set(60_000, |_| Input::Probed {
+            kind: ProbeKind::Write,
+            took: Duration::ZERO,
+            error: Some(reason.tag("disk")),
+        });
+    }
+}
+
 /// Its probes wait for long, and none has failed yet.
 #[test]
 fn nor_does_one_that_hangs_after_its_threads_have_waited_for_processors() {

@@ -7,8 +7,9 @@ use std::time::Duration;
 use regent_core::member::{Fence, Input, Output, ProbeKind};
 use regent_core::message::{PeerSummary, RenewReply};
 use regent_core::state::{Applied, Command};
-use regent_core::{ClusterState, Epoch, Settings};
+use regent_core::{ClusterState, EngineKind, Epoch, Reason, Settings};
 
+use super::silent_primary::replica;
 use super::support::{A, B, C, Machine, appointment, armed, at, facts, peer, promoted, renewal, serving};
 
 /// B serves epoch 2.
@@ -93,6 +94,26 @@ fn a_lone_server_is_restarted_for_a_hang_but_not_for_a_stuck_disk() {
     let mut b = primary(alone());
     b.step(Input::DiskProbed { stalled: true });
     assert_eq!(killed_after(&mut b, ProbeKind::Write, false, false), None);
+}
+
+#[test]
+fn a_full_disk_ends_a_primary_only_if_a_replica_can_take_over() {
+    let is_killed = |state| {
+        let mut b = primary(state);
+        let full = Input::Probed { kind: ProbeKind::Write, took: Duration::ZERO, error: Some(Reason::DiskFull.tag("disk")) };
+        (0..240).any(|_| kills(&renew(&mut b, false)) || kills(&b.step(full.clone())))
+    };
+    assert!(is_killed(state()) && !is_killed(alone()));
+}
+
+#[test]
+fn a_replica_is_not_killed_for_a_write_probe_from_before_its_demotion() {
+    let is_killed = |kind| {
+        let mut b = replica(EngineKind::Mysql, 5000);
+        b.step(Input::Probed { kind, took: Duration::from_secs(1), error: Some("timed out".to_owned()) });
+        (0..120).any(|_| kills(&wait(&mut b, 500)))
+    };
+    assert!(is_killed(ProbeKind::Connect) && !is_killed(ProbeKind::Write));
 }
 
 #[test]

@@ -162,10 +162,8 @@ impl Prober {
             let result = match kind {
                 // A server may hold a commit until there is room, and write its own tables all the same.
                 ProbeKind::Write => {
-                    match self.engine.probe_write(self.shared.crowd.deadline_of_write(self.usual_deadline())).await {
-                        Ok(()) => self.shared.conditions.disk().map_or(Ok(()), Err),
-                        failed => failed,
-                    }
+                    let written = self.engine.probe_write(self.shared.crowd.deadline_of_write(self.usual_deadline())).await;
+                    self.shared.conditions.disk().map_or(written, Err)
                 }
                 _ if knocks > 0 => self.engine.knock(self.deadline()).await,
                 _ => self.engine.probe_connect(self.deadline()).await,
@@ -257,6 +255,15 @@ impl Prober {
                 }
                 Err(error) => tracing::debug!(%error, "The data volume's probe has no result"),
             }
+            self.report_disk_fault().await;
+        }
+    }
+
+    /// The write probe reports it too, but may hang for longer than the primary waits before it degrades.
+    async fn report_disk_fault(&self) {
+        if let Some(fault) = self.shared.conditions.disk().filter(|_| self.shared.serving.load(Ordering::Relaxed)) {
+            let failed = Input::Probed { kind: ProbeKind::Write, took: Duration::ZERO, error: Some(fault.to_string()) };
+            self.shared.send(Event::Member(Box::new(failed))).await;
         }
     }
 
