@@ -27,7 +27,7 @@ const LOOK: Duration = Duration::from_millis(3);
 pub(super) const PROBE: &str = "REPLACE INTO regent.probe VALUES (1, NOW(6))";
 
 /// The sessions of clients.
-const CLIENTS: &str = "FROM information_schema.processlist WHERE user NOT IN ('system user', 'event_scheduler', 'regent') \
+const CLIENTS: &str = "FROM information_schema.processlist WHERE user NOT IN ('system user', 'event_scheduler', 'regent', 'regent_check') \
     AND command NOT LIKE 'Binlog Dump%' AND command NOT IN ('Daemon', 'Slave_IO', 'Slave_SQL', 'Slave_worker')";
 
 /// Those of them that change definitions by what they were told before writes were stopped.

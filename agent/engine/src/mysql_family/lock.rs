@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::session::{Call, PersistentConnection, Row};
 use crate::error::{EngineError, Fault};
+use crate::verify;
 
 /// The question must not use up the time of the next probe.
 const ASK: Duration = Duration::from_millis(300);
@@ -55,7 +56,7 @@ fn waits_for_lock(session: &Row) -> bool {
 /// Neither the server's own threads, nor a replica's stream, nor the agent (which comes by TCP; its copies come by the socket).
 fn may_hold(session: &Row) -> bool {
     let user = session.text("user");
-    let agent = user == "regent" && session.text("host") != "localhost";
+    let agent = user == verify::ACCOUNT || (user == "regent" && session.text("host") != "localhost");
     let server = matches!(user, "system user" | "event_scheduler") || session.text("command").starts_with("Binlog Dump");
     !agent && !server && !waits_for_lock(session)
 }
@@ -90,6 +91,7 @@ mod tests {
             session("4", "regent", "Waiting for backup lock", Some("REPLACE INTO regent.probe VALUES (1, NOW(6))")),
             session("5", "app", "Waiting for backup lock", Some("INSERT INTO orders VALUES (1)")),
             session("6", "dump", "", None),
+            session("7", verify::ACCOUNT, "", None),
         ];
         let error = judge(late(), PROBE, &sessions);
         assert_eq!(error.fault, Fault::Locked);
