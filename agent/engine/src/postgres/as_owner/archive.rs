@@ -94,6 +94,9 @@ impl<'a> Archive<'a> {
         to: &RestoreTarget,
         entries: &[&Entry],
     ) -> Result<(), EngineError> {
+        if entries.is_empty() {
+            return Ok(());
+        }
         let mut owners = Owners::new();
         for row in source.rows(OWNERS).await? {
             let id = ["classid", "objid"].map(|column| row.parse(column).unwrap_or(0)).into();
@@ -120,14 +123,17 @@ impl<'a> Archive<'a> {
     ) -> Result<(), EngineError> {
         let owners = batch.owners.iter().map(|owner| literal(owner)).collect::<Vec<_>>().join(", ");
         let of_others = format!("{NAMES} pg_get_userbyid(owner) NOT IN ({owners}, 'pg_database_owner')");
-        let (before, options) = (admin.row(&of_others).await?, admin.default_options().await?);
+        let before = if to.is_live { None } else { Some(admin.row(&of_others).await?) };
+        let options = admin.default_options().await?;
         let objects = batch.entries.iter().flat_map(|entry| self.toc.objects(entry)).collect();
         let login = OwnerLogin::create(source, admin, &batch.owners, &objects).await?;
         let restored = self.run(&to.admin.unprivileged(&login.name, &login.password), &options, to.mode(), &batch.entries).await;
         let dropped = drop_roles(&to.admin, Call::new(DOING, self.limit), &format!("^{}$", login.name)).await;
         restored.and(dropped).map_err(|error| error.about(format!("with the privileges of {owners}")))?;
         // The owner of a schema can replace any object in it. A later batch would then run that owner's code as another role.
-        if !to.is_live && admin.row(&of_others).await?.text("fingerprint") != before.text("fingerprint") {
+        if let Some(before) = before
+            && admin.row(&of_others).await?.text("fingerprint") != before.text("fingerprint")
+        {
             let why = format!("a function of {owners} dropped or renamed another role's object during the load");
             return Err(EngineError::new(DOING, Fault::Refused, why));
         }
