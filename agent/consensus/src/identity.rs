@@ -6,11 +6,11 @@
 //! votes nor stores entries, so an emptied directory has no effect on the cluster.
 
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use regent_core::MemberId;
+use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
 use crate::store::disk::{Change, Contents};
@@ -132,7 +132,7 @@ impl Identity {
     /// The file cannot be read or is damaged.
     pub fn read(dir: &Path) -> Result<Option<Self>, IdentityError> {
         let failed = |source| IdentityError::Io { what: "read the identity", dir: dir.to_owned(), source };
-        match regent_sys::fs::read(dir.join(FILE)) {
+        match fs::read(dir.join(FILE)) {
             Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| failed(error.into())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(failed(error)),
@@ -175,7 +175,7 @@ impl Standing {
 impl Newcomer {
     fn read(dir: &Path) -> Result<Option<Self>, IdentityError> {
         let failed = |source| IdentityError::Io { what: "read its number", dir: dir.to_owned(), source };
-        match std::fs::read(dir.join(NEWCOMER_FILE)) {
+        match fs::read(dir.join(NEWCOMER_FILE)) {
             Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| failed(error.into())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(failed(error)),
@@ -184,7 +184,7 @@ impl Newcomer {
 }
 
 fn make(dir: &Path) -> Result<(), IdentityError> {
-    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    let made = fs::create_dir_all_with_mode(dir, 0o700);
     made.map_err(|source| IdentityError::Io { what: "create the directory", dir: dir.to_owned(), source })
 }
 
@@ -333,7 +333,7 @@ mod tests {
     async fn a_directory_without_its_log_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         open(dir.path(), 1, "shop").await.unwrap().disk().close();
-        std::fs::remove_file(dir.path().join(LOG_FILE)).unwrap();
+        fs::remove_file(dir.path().join(LOG_FILE)).unwrap();
         assert!(matches!(open(dir.path(), 1, "shop").await, Err(IdentityError::LogLost { .. })));
         // An empty log put in its place is no better.
         Disk::open(&dir.path().join(LOG_FILE)).unwrap().0.close();
@@ -362,7 +362,7 @@ mod tests {
         let first = open(dir.path(), 1, "shop").await.unwrap();
         let identity = first.identity().clone();
         first.disk().close();
-        std::fs::remove_file(dir.path().join(FILE)).unwrap();
+        fs::remove_file(dir.path().join(FILE)).unwrap();
         open(dir.path(), 1, "shop").await.unwrap();
         assert_eq!(Identity::read(dir.path()).unwrap(), Some(identity));
     }

@@ -11,7 +11,7 @@
 //! Architecture invariants: only this crate names openraft and redb; it makes no decision about databases; it never says that a
 //! command was applied when it is not known to be.
 
-#![cfg_attr(test, allow(clippy::unwrap_used))]
+#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::unwrap_used))]
 
 #[cfg(test)]
 mod compatibility;

@@ -96,6 +96,7 @@ impl Place {
 }
 
 fn read_file(path: &Path) -> Result<String, String> {
+    #[allow(clippy::disallowed_methods, reason = "the administrator controls this file")]
     let bytes = std::fs::read(path).map_err(|error| format!("cannot be read ({error})"))?;
     if !bytes.ends_with(b"\n") {
         // Of a file that is being written, or whose disk was full, the last rule may be weaker than it was meant.

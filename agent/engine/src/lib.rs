@@ -8,6 +8,8 @@
 //! Architecture invariants: only this crate names sqlx; it decides nothing and knows nothing of Raft, epochs or leases; every
 //! call ends within its deadline; every call is safe to repeat, from any state that an interrupted call may have left.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod adoption;
 mod bootstrap;
 pub mod client_rules;

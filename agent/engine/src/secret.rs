@@ -43,6 +43,7 @@ pub fn proof(nonce: u64, passwords: [&str; 2]) -> String {
 
 /// The passwords in a file of Regent's own, one a line, the newest first.
 fn lines(file: &Path) -> Vec<String> {
+    #[allow(clippy::disallowed_methods, reason = "the administrator controls this file")]
     let text = std::fs::read_to_string(file).unwrap_or_default();
     text.lines().map(|line| line.trim_end().to_owned()).filter(|line| !line.is_empty()).collect()
 }

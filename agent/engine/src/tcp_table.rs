@@ -1,8 +1,9 @@
 //! The kernel's table of TCP connections, which tells a dead peer from a slow one. Agent and server share a network namespace.
 
-use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, SocketAddr};
+
+use regent_sys::fs;
 
 /// Retransmissions without an acknowledgement. They back off from 200 ms, so the eighth is the first after 30 s without a network.
 const RETRANSMISSIONS: u32 = 8;
@@ -26,7 +27,7 @@ fn counter(text: &str, wanted: &str) -> Option<u64> {
 /// The peers of local `port` that have stopped acknowledging. Blocks for some milliseconds.
 pub(crate) fn dead_peers(port: u16) -> Vec<SocketAddr> {
     // A kernel without IPv6 has only the first table.
-    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].into_iter().filter_map(|path| File::open(path).ok());
+    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].into_iter().filter_map(|path| fs::open(path).ok());
     let lines = tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok));
     lines.filter_map(|line| dead_peer(&line, port)).collect()
 }

@@ -1,5 +1,7 @@
 //! MariaDB, real servers: every promise of the engine, kept or refused.
 
+#![allow(clippy::disallowed_methods)]
+
 #[path = "mariadb/encrypted.rs"]
 mod encrypted;
 #[path = "mariadb/proxied.rs"]

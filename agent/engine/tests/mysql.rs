@@ -1,5 +1,7 @@
 //! MySQL, real servers: every promise of the engine, kept or refused.
 
+#![allow(clippy::disallowed_methods)]
+
 #[path = "mysql/acknowledged.rs"]
 mod acknowledged;
 #[path = "mysql/copied.rs"]

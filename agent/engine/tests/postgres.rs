@@ -1,5 +1,7 @@
 //! PostgreSQL 17, real servers: three members, crashes, switchovers, the sync set.
 
+#![allow(clippy::disallowed_methods)]
+
 #[path = "postgres/archived.rs"]
 mod archived;
 #[path = "postgres/captured.rs"]

@@ -8,6 +8,8 @@
 //!
 //! Each member writes its own journal without Raft, so it can record a loss of quorum. Only [`store`] does I/O.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod alerts;
 pub mod cluster;
 pub mod disposal;

@@ -1,10 +1,10 @@
 //! A member's journal on disk: segments of JSON lines, each named after its first `seq`.
 
 use std::collections::VecDeque;
-use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+
+use regent_sys::fs::{self, File, OpenOptions};
 
 use crate::{Entry, Event, Page};
 
@@ -29,7 +29,7 @@ impl Store {
     /// Never fails, because an agent must run without its journal. [`Self::flush`] reports what is wrong.
     #[must_use]
     pub fn open(directory: &Path, member: &str) -> Self {
-        let _retried_by_flush = create_directory(directory);
+        let _retried_by_flush = fs::create_dir_with_mode(directory, 0o700);
         let (directory, member) = (directory.to_owned(), member.to_owned());
         let mut store = Self { directory, member, last_seq: 0, backlog: VecDeque::new(), dropped: 0 };
         if let Some(first) = store.segments().unwrap_or_default().pop() {
@@ -97,16 +97,16 @@ impl Store {
     fn segment_for(&self, seq: u64) -> io::Result<File> {
         let segments = self.segments()?;
         if let Some(newest) = segments.last() {
-            let file = File::options().append(true).open(self.path(*newest))?;
+            let file = OpenOptions::new().append(true).open(self.path(*newest))?;
             if file.metadata()?.len() < SEGMENT_BYTES {
                 return Ok(file);
             }
         } else if !self.directory.exists() {
-            create_directory(&self.directory)?;
+            fs::create_dir_with_mode(&self.directory, 0o700)?;
         }
         segments.iter().rev().skip(SEGMENTS_MAX - 1).try_for_each(|old| fs::remove_file(self.path(*old)))?;
-        let file = File::options().append(true).create_new(true).open(self.path(seq))?;
-        File::open(&self.directory)?.sync_all()?;
+        let file = OpenOptions::new().append(true).create_new(true).open(self.path(seq))?;
+        fs::open(&self.directory)?.sync_all()?;
         Ok(file)
     }
 
@@ -131,8 +131,4 @@ impl Store {
     fn path(&self, segment: u64) -> PathBuf {
         self.directory.join(format!("{segment}.jsonl"))
     }
-}
-
-fn create_directory(directory: &Path) -> io::Result<()> {
-    DirBuilder::new().mode(0o700).create(directory)
 }

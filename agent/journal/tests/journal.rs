@@ -1,5 +1,7 @@
 //! The journal's decisions and its files.
 
+#![allow(clippy::disallowed_methods)]
+
 use std::io::Write as _;
 use std::time::Duration;
 

@@ -39,7 +39,7 @@ pub(crate) fn open(directory: &Path) -> Arc<DnsCache> {
 }
 
 fn read(path: &Path) -> io::Result<Hosts> {
-    match std::fs::read(path) {
+    match regent_sys::fs::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Hosts::new()),
         bytes => Ok(serde_json::from_slice(&bytes?)?),
     }

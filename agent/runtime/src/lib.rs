@@ -1,5 +1,7 @@
 //! The agent: an event loop around the decisions of `regent-core`, and the tasks that carry them out.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod builds;
 mod compat;
 mod data;

@@ -80,7 +80,9 @@ impl Notifier {
 
     async fn follow(self: Arc<Self>, journal: Arc<Journal>) {
         let file = journal.directory.join(format!("{}.cursor", self.target.name));
-        let saved: Option<u64> = tokio::fs::read_to_string(&file).await.ok().and_then(|text| text.parse().ok());
+        let path = file.clone();
+        let read = move || regent_sys::fs::read_to_string(path).ok()?.parse().ok();
+        let saved: Option<u64> = tokio::task::spawn_blocking(read).await.unwrap_or_default();
         // A new target is not sent the past.
         let (mut cursor, mut newest) = (saved.unwrap_or(journal.initial_seq), journal.newest.subscribe());
         if saved.is_none() {

@@ -1,6 +1,5 @@
 //! The agent's side of a reload. It has its own thread, so the checks delay no lease renewal.
 
-use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -12,8 +11,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use regent_node::config::Config;
+use regent_sys::fs::{self, Permissions};
 
-use super::{ACCEPTED, POLL, RELOAD, identity, ports, socket_in};
+use super::{ACCEPTED, POLL, RELOAD, SOCKET, identity, ports, socket_in};
 use crate::children::Children;
 
 const READ_LIMIT: Duration = Duration::from_secs(5);
@@ -46,14 +46,14 @@ pub(crate) fn listen(config: &Config, path: &Path, children: &Children) {
 
 fn bind(directory: &Path) -> io::Result<UnixListener> {
     fs::create_dir_all(directory)?;
-    let directory = File::open(directory)?;
-    let socket = socket_in(&directory);
+    let handle = fs::open(directory)?;
+    let socket = socket_in(&handle);
     // A second agent that was started by mistake leaves the first one's socket alone.
     if UnixStream::connect(&socket).is_err() {
         let _absent = fs::remove_file(&socket);
     }
     let listener = UnixListener::bind(&socket)?;
-    fs::set_permissions(&socket, Permissions::from_mode(0o600))?;
+    fs::set_permissions(directory.join(SOCKET), Permissions::from_mode(0o600))?;
     Ok(listener)
 }
 

@@ -5,7 +5,6 @@
 //! its server and end.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -16,6 +15,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
+use regent_sys::fs;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
@@ -110,7 +110,7 @@ impl Disk {
     pub(crate) fn open(path: &Path) -> Result<(Self, Contents), DiskError> {
         let unusable = |reason: String| DiskError::Unusable { path: path.to_owned(), reason };
         create_if_missing(path).map_err(|error| unusable(error.to_string()))?;
-        let database = match redb::Builder::new().set_cache_size(CACHE).create(path) {
+        let database = match open_database(path) {
             Ok(database) => database,
             Err(redb::DatabaseError::DatabaseAlreadyOpen) => return Err(DiskError::InUse(path.to_owned())),
             Err(error) => return Err(unusable(error.to_string())),
@@ -194,18 +194,23 @@ fn create_if_missing(path: &Path) -> Result<(), redb::Error> {
     if path.try_exists()? {
         return Ok(());
     }
-    let directory = File::open(path.with_file_name("."))?;
+    let directory = fs::open(path.with_file_name("."))?;
     let new = path.with_added_extension("new");
     // A second agent must not replace the file that the first one has just opened.
     directory.lock()?;
     if !path.try_exists()? {
         // Empties what an interrupted attempt has left.
-        File::create(&new)?;
-        drop(redb::Builder::new().set_cache_size(CACHE).create(&new)?);
-        std::fs::rename(&new, path)?;
+        fs::create(&new)?;
+        drop(open_database(&new)?);
+        fs::rename(&new, path)?;
         directory.sync_all()?;
     }
     Ok(())
+}
+
+fn open_database(path: &Path) -> Result<Database, redb::DatabaseError> {
+    let file = fs::OpenOptions::new().read(true).write(true).open(path)?;
+    redb::Builder::new().set_cache_size(CACHE).create_with_backend(redb::backends::FileBackend::new(file)?)
 }
 
 fn closed() -> io::Error {

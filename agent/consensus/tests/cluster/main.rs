@@ -1,6 +1,6 @@
 //! Real members in one process, over mutual TLS on the loopback interface.
 
-#![allow(clippy::unwrap_used, unreachable_pub)]
+#![allow(clippy::disallowed_methods, clippy::unwrap_used, unreachable_pub)]
 
 mod alone;
 mod figures;

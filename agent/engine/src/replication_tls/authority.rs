@@ -1,7 +1,6 @@
 //! A member's own CA, which signs only its database server's certificate. Its key never leaves the member. Others receive the
 //! certificate and trust it at this member's address only. [`super::DatabaseCa`] cross-signs it for clients.
 
-use std::fs::{self};
 use std::io::{self};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -12,6 +11,7 @@ use rcgen::{
     KeyUsagePurpose, SanType, date_time_ymd,
 };
 use regent_sys::file::write_private;
+use regent_sys::fs;
 
 use super::Certificate;
 use crate::config::Secret;

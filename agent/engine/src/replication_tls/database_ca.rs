@@ -7,11 +7,12 @@
 //!
 //! A server sends all three certificates. Replicas never trust the database CA, so they still refuse another member's certificate.
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 use rcgen::SubjectPublicKeyInfo;
 use regent_sys::file::write_private;
+use regent_sys::fs;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 

@@ -7,7 +7,6 @@
 //!
 //! Progress is stored in a file, so a restarted agent resumes.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,6 +23,7 @@ use regent_node::state::backup_status;
 use regent_node::state::exchange::STEP;
 use regent_node::state::restore_request::{RestoreRequest, RestoreResult};
 use regent_sys::file::write_private;
+use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;

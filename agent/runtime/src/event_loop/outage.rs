@@ -3,12 +3,12 @@
 //! The moment is the modification time of an empty file. Setting it needs no free space and cannot be torn. It is not synced, so
 //! after a power loss an outage may look longer than it was.
 
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use regent_core::member::Member;
 use regent_node::clock;
+use regent_sys::fs;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::frontend::metrics::Metrics;
@@ -55,7 +55,7 @@ fn load(path: &Path) -> Option<u64> {
 }
 
 fn save(path: &Path, moment: SystemTime) {
-    if let Err(error) = File::options().create(true).append(true).open(path).and_then(|file| file.set_modified(moment)) {
+    if let Err(error) = fs::OpenOptions::new().create(true).append(true).open(path).and_then(|file| file.set_modified(moment)) {
         tracing::debug!(%error, "Cannot save when the cluster last took writes");
         // Only its owner may set the time, and the agent's user can change. The next attempt creates the file again.
         let _absent = fs::remove_file(path);

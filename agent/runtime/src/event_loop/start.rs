@@ -64,7 +64,7 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
     let config = Arc::new(config);
     regent_node::ports::keep(config.server_ports());
     crate::tick::agree(&config.cluster);
-    std::fs::create_dir_all(&config.directory).with_context(|| format!("cannot create {}", config.directory.display()))?;
+    regent_sys::fs::create_dir_all(&config.directory).with_context(|| format!("cannot create {}", config.directory.display()))?;
     disk_reserve::open(&config.directory);
     // Whatever else is wrong with the settings shows before a cluster is asked for anything.
     check(&config)?;

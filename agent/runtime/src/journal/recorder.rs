@@ -51,7 +51,7 @@ pub(super) struct Recorder {
 
 impl Recorder {
     pub(super) fn new(journal: &Arc<Journal>, config: &Arc<Config>, shared: &Arc<Shared>) -> Self {
-        let read = |name| serde_json::from_slice(&std::fs::read(journal.directory.join(name)).ok()?).ok();
+        let read = |name| serde_json::from_slice(&regent_sys::fs::read(journal.directory.join(name)).ok()?).ok();
         Self {
             journal: Arc::clone(journal),
             config: Arc::clone(config),

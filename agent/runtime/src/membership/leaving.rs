@@ -21,6 +21,7 @@ use regent_core::state::Phase;
 use regent_node::config::Config;
 use regent_node::pod::Tenure;
 use regent_node::state::record::RecordFile;
+use regent_sys::fs;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -172,14 +173,14 @@ impl Departure {
 
 /// Notes that `id` was removed. Without the note the next start is told again.
 pub(crate) fn note(directory: &Path, id: MemberId) {
-    if let Err(error) = std::fs::write(directory.join(NOTE), id.0.to_string()) {
+    if let Err(error) = fs::write(directory.join(NOTE), id.0.to_string()) {
         tracing::warn!(%error, "Cannot record that this member was removed");
     }
 }
 
 fn noted(directory: &Path) -> anyhow::Result<Option<MemberId>> {
     let path = directory.join(NOTE);
-    match std::fs::read_to_string(&path) {
+    match fs::read_to_string(&path) {
         Ok(text) => Ok(text.trim().parse().ok().map(MemberId)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
@@ -192,7 +193,7 @@ pub(crate) fn empty_removed(directory: &Path, raft: &Path, taken: Option<MemberI
         return Ok(false);
     }
     tracing::info!(was = ?taken, "This member was removed from the cluster: it joins as a new one");
-    std::fs::remove_dir_all(raft).with_context(|| format!("cannot empty {}", raft.display()))?;
+    fs::remove_dir_all(raft).with_context(|| format!("cannot empty {}", raft.display()))?;
     Ok(true)
 }
 
@@ -200,7 +201,7 @@ pub(crate) fn empty_removed(directory: &Path, raft: &Path, taken: Option<MemberI
 pub(crate) fn keep_promises(directory: &Path, records: &RecordFile) -> anyhow::Result<()> {
     let Some(removed) = noted(directory)? else { return Ok(()) };
     records.inherit(removed.0).map_err(|message| anyhow!(message))?;
-    std::fs::remove_file(directory.join(NOTE))
+    fs::remove_file(directory.join(NOTE))
         .with_context(|| format!("cannot remove the marker file {NOTE} in {}", directory.display()))
 }
 
@@ -215,7 +216,7 @@ mod tests {
     fn a_removed_member_gets_an_empty_raft_directory_once_and_keeps_its_promises() {
         let dir = tempfile::tempdir().unwrap();
         let raft = dir.path().join("raft");
-        std::fs::create_dir(&raft).unwrap();
+        fs::create_dir(&raft).unwrap();
         let promises = Record { vacated: Epoch(7), has_data: true, ..Record::default() };
         RecordFile::new(dir.path(), "demo", 3).write(&promises).unwrap();
         assert!(!empty_removed(dir.path(), &raft, Some(MemberId(3))).unwrap(), "nobody removed it");
@@ -224,7 +225,7 @@ mod tests {
         assert!(empty_removed(dir.path(), &raft, Some(MemberId(3))).unwrap());
         assert!(!raft.exists());
         // It was taken in as 4, and the agent died before it read its record.
-        std::fs::create_dir(&raft).unwrap();
+        fs::create_dir(&raft).unwrap();
         assert!(!empty_removed(dir.path(), &raft, Some(MemberId(4))).unwrap());
         let records = RecordFile::new(dir.path(), "demo", 4);
         keep_promises(dir.path(), &records).unwrap();

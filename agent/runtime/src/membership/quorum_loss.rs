@@ -6,7 +6,6 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
@@ -18,6 +17,7 @@ use futures_util::future::join_all;
 use regent_core::{MemberId, Reason, quorum_loss};
 use regent_node::config::Config;
 use regent_sys::file::write_private;
+use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};

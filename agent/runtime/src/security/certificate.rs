@@ -46,7 +46,9 @@ pub(crate) fn keep(tls: Tls) {
 /// A file that cannot be read is as good as another one: the reload says why.
 async fn contents(files: &[PathBuf]) -> Vec<Option<Vec<u8>>> {
     let files = files.to_vec();
-    spawn_blocking(move || files.iter().map(|file| std::fs::read(file).ok()).collect()).await.unwrap_or_default()
+    #[allow(clippy::disallowed_methods, reason = "the administrator controls these files")]
+    let read = move || files.iter().map(|file| std::fs::read(file).ok()).collect();
+    spawn_blocking(read).await.unwrap_or_default()
 }
 
 async fn reload(tls: &Tls) -> Result<(), String> {

@@ -36,7 +36,7 @@ impl ProgressFile {
     }
 
     pub(super) fn read(&self) -> SavedProgress {
-        let text = std::fs::read(&self.0).unwrap_or_default();
+        let text = regent_sys::fs::read(&self.0).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
