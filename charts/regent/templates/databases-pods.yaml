@@ -1,4 +1,6 @@
 {{- if (.Values.databases).enabled }}
+{{- $freeText := list "(log_|cron[.])?timezone" "default_time_zone" "lc_[a-z_]+" "log_line_prefix" "search_path"
+  "default_text_search_config" "ssl_ciphers?" "(early_)?plugin_load(_add)?" "performance_schema_instrument" "ft_boolean_syntax" }}
 {{- $name := printf "%s-databases-pods" (include "regent.fullname" .) }}
 {{- $labels := include "regent.labels" . | replace "component: controller" "component: databases" }}
 # The pods of a Database are made with the rights of whoever sees to databases. So a person chooses of them what he could have done by
@@ -60,6 +62,16 @@ spec:
       message: >-
         settings by which the server runs programs, or loads libraries that its image does not have, are for those who may make pods in
         this namespace
+      reason: Forbidden
+    # A log file can be aimed at the server's configuration, and `init_connect` runs as every account. So this is an allow list:
+    # numbers and words, which cannot spell a path, and the parameters whose text is known to be harmless.
+    - expression: >-
+        variables.free || !has(object.spec.settings) || object.spec.settings.all(name,
+        (oldObject != null && oldObject.spec.?settings[?name] == object.spec.?settings[?name]) ||
+        name.lowerAscii().replace('-', '_').matches('^(loose_)?({{ join "|" $freeText }})$') ||
+        object.spec.settings[name].matches(name.lowerAscii().matches('init[-_]c') ?
+        '^(?i)(SET NAMES [a-z0-9]+( COLLATE [a-z0-9_]+)?)?$' : '^([-+=,:%A-Za-z0-9_ ]|[.][0-9])*$'))
+      message: settings with a file name, SQL or other free text require permission to create pods in this namespace
       reason: Forbidden
     - expression: >-
         !has(object.spec.notifications) || variables.free || object.spec.notifications.all(target,

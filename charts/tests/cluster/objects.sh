@@ -189,6 +189,12 @@ for own in archive_command SSL-Passphrase-Command archive_library dynamic_librar
   refused "who may make no pods may not set $own" "runs programs" asks regent-edit "\"settings\":{\"$own\":\"/tmp/x\"}"
 done
 refused "nor load a library from a file" "runs programs" asks regent-edit '"settings":{"shared_preload_libraries":"/tmp/x"}'
+for own in '"log_filename":"postgresql.auto.conf"' '"log_directory":"."' '"general-log-file":"/tmp/x"' '"Loose-Init-Conn":"DROP TABLE t"'; do
+  refused "an editor may not set $own" "free text" asks regent-edit "\"settings\":{$own}"
+  allowed "an administrator may set it" asks admin "\"settings\":{$own}"
+done
+allowed "an editor sets fractions, lists, time zones and character sets" asks regent-edit \
+  '"settings":{"long_query_time":"0.5","tls_version":"TLSv1.2,TLSv1.3","TimeZone":"Europe/Berlin","init_connect":"SET NAMES utf8mb4"}'
 allowed "who may make pods may set it" asks admin '"settings":{"archive_command":"/bin/true"}'
 allowed "everybody sets others, and loads what the image has" asks regent-edit '"settings":{"work_mem":"8MB","shared_preload_libraries":"pg_stat_statements,auto_explain"}'
 refused "who may make no pods chooses no image" "another image" asks regent-edit '"image":"example.org/any"'
