@@ -77,6 +77,17 @@ def test_restore_of_a_running_cluster_and_undo(scene, cluster):
     cluster.wait_healthy()
 
 
+def test_a_killed_restore_starts_again():
+    with Cluster() as cluster:
+        cluster.start().wait_for_base()
+        cluster.db.sql("CREATE TABLE kept AS SELECT 7 AS n")
+        at = cluster.archived()
+        cluster.db.sql("DROP TABLE kept")
+        cluster.ctl("restore", f"--at={at}", "--yes", "--no-wait")
+        run("kill", "-KILL", wait_for("the restore", lambda: run("pgrep", "-of", "restore .*--beside").strip(), pause=0.01))
+        wait_for("the second attempt", lambda: cluster.db.sql("SELECT n FROM kept") == "7", 180, pause=1)
+
+
 @pytest.mark.engines("mariadb")
 def test_a_database_that_is_recreated_during_a_clone_reaches_the_replica():
     with Cluster(members=2, backups=False) as cluster:

@@ -6,11 +6,12 @@
 //!     └───── restore-told.json, restore.log ◄─────────┘
 //! ```
 //!
-//! A newer request cancels an older one. If the archiver is killed, the next one restarts the unfinished restore, up to a limited
-//! number of attempts.
+//! A newer request cancels an older one. If the restore or the archiver is killed, the restore starts again, up to a limited number
+//! of attempts.
 
 use std::ffi::OsString;
 use std::io::Write as _;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -21,6 +22,7 @@ use regent_node::state::restore_request::{RestoreRequest, RestoreResult, SAID, W
 use regent_sys::file::{create_shared, write_shared};
 use regent_sys::fs;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::net::unix::pipe;
 use tokio::task::JoinHandle;
@@ -31,6 +33,8 @@ const BEGUN: &str = "restore-begun.json";
 const BEGINS_MAX: u32 = 3;
 /// Between two looks at one that runs.
 const LOOK: Duration = Duration::from_millis(100);
+/// Lets the temporary server of a killed restore exit.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// A wish is seen at once, and after this where the volume tells nothing of its files.
 const LOOK_ANYWAY: Duration = Duration::from_secs(10);
 
@@ -109,6 +113,12 @@ async fn serve(words: Vec<OsString>, home: PathBuf) {
         };
         match run.child.try_wait() {
             Ok(None) => sleep(LOOK).await,
+            // Its last line of output is no error message, and the archiver may be killed next.
+            Ok(Some(status)) if status.signal() == Some(Signal::KILL.as_raw()) => {
+                tracing::warn!("The restore was killed");
+                running = None;
+                sleep(RETRY_PAUSE).await;
+            }
             ended => {
                 let good = ended.ok().flatten().is_some_and(|status| status.success());
                 tracing::info!(good, "Restore ended");
