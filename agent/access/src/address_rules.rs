@@ -77,7 +77,7 @@ pub fn bypassed(rules: &[Rule], forwarders: &[Forwarder]) -> Vec<String> {
                 warnings.push(format!("{} {effect} through {}", rule.name, names.join(", ")));
             }
         };
-        warn("admits clients from other addresses", &|one| rule.is_widened(rules, one));
+        warn("admits clients from other addresses", &|one| rule.is_widened(earlier, later, one));
         warn("does not apply to clients that connect", &|one| rule.is_evaded(later, one));
     }
     warnings
@@ -99,25 +99,32 @@ impl Rule {
     }
 
     /// Whether it admits the forwarder, and with it clients that no rule admits on these terms.
-    fn is_widened(&self, rules: &[Self], forwarder: &Forwarder) -> bool {
+    fn is_widened(&self, earlier: &[Self], later: &[Self], forwarder: &Forwarder) -> bool {
         if !self.may_admit(forwarder) {
             return false;
         }
-        let alike = rules.iter().filter(|other| other.terms == self.terms && other.covers(self));
+        // Direct clients that a stricter rule catches never reach the rules after it.
+        let reached =
+            later.iter().take_while(|other| other.terms == self.terms || !other.overlaps(self) || !other.concerns(forwarder));
+        let alike = earlier.iter().chain([self]).chain(reached).filter(|other| other.terms == self.terms && other.covers(self));
         let intended: Vec<_> = alike.flat_map(|other| other.networks.iter().flatten().copied()).collect();
         forwarder.clients.iter().any(|clients| !clients.is_within(&intended))
     }
 
     /// Whether its clients can use the forwarder, which a later rule admits on other terms.
     fn is_evaded(&self, later: &[Self], forwarder: &Forwarder) -> bool {
-        let concerns = |clients: &Network| {
-            self.networks.as_ref().is_none_or(|own| own.iter().any(|own| !own.is_loopback() && own.overlaps(*clients)))
-        };
-        if self.matches(forwarder) == Some(true) || !forwarder.clients.iter().any(concerns) {
+        if self.matches(forwarder) == Some(true) || !self.concerns(forwarder) {
             return false;
         }
         let last = later.iter().position(|other| other.decides_for(self, forwarder)).map_or(later.len(), |index| index + 1);
         later[..last].iter().any(|other| other.terms != self.terms && other.may_admit(forwarder) && other.overlaps(self))
+    }
+
+    /// Whether it may match the address of one of the forwarder's clients.
+    fn concerns(&self, forwarder: &Forwarder) -> bool {
+        forwarder.clients.iter().any(|clients| {
+            self.networks.as_ref().is_none_or(|own| own.iter().any(|own| !own.is_loopback() && own.overlaps(*clients)))
+        })
     }
 
     fn is_shadowed(&self, earlier: &[Self], forwarder: &Forwarder) -> bool {
