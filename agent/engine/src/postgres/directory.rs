@@ -352,7 +352,10 @@ pub(super) async fn run_job(host: &dyn Host, doing: &'static str, job: Job, dead
             };
             // `pg_restore` prints the whole failed statement after its error.
             let error = tail.split_once("Command was: ").map_or(&*tail, |(error, _)| error);
-            Err(EngineError::new(doing, fault, format!("{how}: {}", last_lines(error, 4))))
+            // The server's error precedes its hint and context.
+            let lines =
+                error.lines().rev().take(12).position(|line| line.contains("ERROR:")).map_or(4, |after| (after + 1).max(4));
+            Err(EngineError::new(doing, fault, format!("{how}: {}", last_lines(error, lines))))
         }
         other => Err(EngineError::new(doing, Fault::Tool, format!("the supervisor answered {other:?}"))),
     }
