@@ -2,6 +2,7 @@
 
 import os
 import re
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -56,7 +57,7 @@ def assert_verified(cluster):
 @contextmanager
 def swapping(db):
     """Keeps putting a view under a table's name."""
-    stop, swap = threading.Event(), "RENAME TABLE swapped TO x, stand_in TO swapped, x TO stand_in; DO SLEEP(0.02);" * 20
+    stop, swap = (threading.Event(), "RENAME TABLE swapped TO x, stand_in TO swapped, x TO stand_in; DO SLEEP(0.02);" * 20)
     with ThreadPoolExecutor() as pool:
         swaps = pool.submit(lambda: POSTGRES or [as_app(db).sql(swap) for _ in iter(stop.is_set, True)])
         try:
@@ -137,6 +138,35 @@ def test_dropped_tables_return_with_their_owners_and_no_privilege_stays(shop):
     assert dumped("app") == before
     assert dumped("again") == before
     assert shop.db.sql("SELECT rolname FROM pg_roles WHERE rolname ~ '^regent_load_'") == ""
+
+
+@pytest.mark.engines("postgres")
+def test_the_copy_of_a_table_in_a_private_schema_is_private(shop):
+    shop.db.sql("SET ROLE NONE; CREATE ROLE auditor; GRANT USAGE ON SCHEMA folded TO auditor")
+    shop.restore(f"--at={shop.archived()}", "--only=app.folded.lines")
+    users = (
+        "SELECT who FROM unnest(ARRAY['app', 'auditor', 'ops']) who WHERE has_schema_privilege(who, 'folded_restored', 'USAGE')"
+    )
+    assert shop.db.sql(users).split() == ["app", "auditor"]
+
+
+@pytest.mark.engines("postgres")
+def test_the_agent_drops_the_login_of_a_killed_restore_only(shop):
+    may_create = "SELECT has_schema_privilege('app', 'locked', 'CREATE')"
+    shop.db.sql("SET ROLE NONE; CREATE SCHEMA locked")
+    as_app(shop.db).sql("""
+        CREATE TABLE slow (n int CHECK (session_user !~ '^regent_load' OR pg_sleep(600) IS NOT NULL));
+        INSERT INTO slow VALUES (1)""")
+    command = shop.first.command("restore", f"--at={shop.archived()}", "--only=app.slow", "--as=locked")
+    with subprocess.Popen(command) as restore:
+        try:
+            wait_for("the load", lambda: shop.db.sql(may_create) == "t", 120, pause=1)
+            shop.db.sql("SET ROLE NONE; CREATE ROLE regent_load_00000000")
+            wait_for("the agent's review", lambda: not shop.db.sql("SELECT to_regrole('regent_load_00000000')"), 90, pause=1)
+            assert shop.db.sql(may_create) == "t"
+        finally:
+            restore.kill()
+    wait_for("the grant to end", lambda: shop.db.sql(may_create) == "f", 90, pause=1)
 
 
 def test_switchover_and_reclone(shop):

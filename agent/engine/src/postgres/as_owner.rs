@@ -9,7 +9,7 @@ mod login;
 mod toc;
 
 pub(super) use archive::{Archive, RestoreTarget};
-pub(super) use login::{LOADER, OwnerLogin, create_role, drop_roles};
+pub(super) use login::{ABANDONED, LOADER, OwnerLogin, create_role, drop_roles};
 pub(super) use toc::{Id, Ids, RELATIONS};
 
 use super::session::Lease;

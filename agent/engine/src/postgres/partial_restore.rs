@@ -166,9 +166,9 @@ impl Postgres {
     }
 
     /// A user's function can keep its role from being dropped. That must not stop the restores of others.
-    async fn drop_task_roles(&self, pattern: &str) {
+    pub(super) async fn drop_task_roles(&self, pattern: &str) {
         if let Err(error) = drop_roles(&self.quietly_in("postgres"), Call::new(DOING, SHORT), pattern).await {
-            tracing::warn!(%error, "Cannot drop a temporary role. The next partial restore tries again");
+            tracing::warn!(%error, "Cannot drop a temporary role");
         }
     }
 

@@ -1,6 +1,7 @@
 //! Periodic checks for latent problems that need an operator's decision.
 
 use super::Postgres;
+use super::as_owner::ABANDONED;
 use super::session::Call;
 use crate::error::{EngineError, Fault};
 
@@ -19,7 +20,11 @@ const SQL: &str = "\
 impl Postgres {
     pub(super) async fn review_now(&self, call: Call) -> Result<(), EngineError> {
         // A session of its own: somebody may hold these catalogs locked, and the kept ones are never to wait for that.
-        let row = self.status.target().connect(call).await?.row(SQL).await?;
+        let row = self.status.target().connect(call).await?.row(&format!("{SQL}, ({ABANDONED}) AS abandoned")).await?;
+        if let Some(roles) = row.optional("abandoned") {
+            tracing::info!(roles, "Dropping the logins of an interrupted load");
+            Box::pin(self.drop_task_roles(roles)).await;
+        }
         let unwaited = row.text("unwaited").trim().to_owned();
         let before = std::mem::replace(&mut self.memory().unwaited, unwaited.clone());
         if before != unwaited && !unwaited.is_empty() {

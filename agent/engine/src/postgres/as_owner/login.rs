@@ -57,6 +57,13 @@ const SKIP_EVENT_TRIGGERS: &str = "IF current_setting('event_triggers', true) IS
     ELSIF EXISTS (SELECT FROM pg_event_trigger) THEN \
         EXECUTE format('ALTER ROLE %I SET session_replication_role = replica', login); END IF;";
 
+const NOTE_CREATOR: &str = "EXECUTE format('COMMENT ON ROLE %I IS %L', login, 'for backend ' || pg_backend_pid());";
+
+/// The logins of killed loads, as a pattern for [`drop_roles`]. The session that creates a login lasts as long as its load.
+pub(crate) const ABANDONED: &str = "SELECT string_agg('^' || rolname || '$', '|') FROM pg_roles r \
+    WHERE rolname ~ '^regent_load_[0-9a-f]{8}$' AND NOT pg_is_in_recovery() AND NOT EXISTS (SELECT FROM pg_stat_activity \
+        WHERE usename = session_user AND 'for backend ' || pid = shobj_description(r.oid, 'pg_authid'))";
+
 pub(crate) struct OwnerLogin {
     pub(crate) name: String,
     pub(crate) password: Secret,
@@ -77,7 +84,7 @@ impl OwnerLogin {
         let (name, password) = (format!("{LOADER}{}", &untold_password().reveal()[..8]), untold_password());
         let prepare = format!(
             "DECLARE login name := '{name}'; owners name[] := ARRAY[{}]; needs json := {}; need record; has boolean; \
-             BEGIN {LEND} {SKIP_EVENT_TRIGGERS} END",
+             BEGIN {LEND} {SKIP_EVENT_TRIGGERS} {NOTE_CREATOR} END",
             owners.iter().map(|owner| literal(owner)).collect::<Vec<_>>().join(", "),
             literal(needs.text("needs"))
         );

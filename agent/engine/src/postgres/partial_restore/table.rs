@@ -66,6 +66,7 @@ pub(super) async fn plan(
     let attach = planner.detach().await?;
     planner.cut_ties().await?;
     if planner.is_copy {
+        planner.create_schema_of_copy(into, &qualified(&part.schema, table)).await?;
         planner.move_into(into).await?;
     }
     planner.session.run(&resume_folding).await?;
@@ -176,12 +177,25 @@ impl Planner<'_> {
         .await
     }
 
+    /// Only the roles that may use the schema of `table` may use the new one.
+    async fn create_schema_of_copy(&mut self, schema: &str, table: &str) -> Result<(), EngineError> {
+        self.run_each(&format!(
+            "SELECT concat(format('CREATE SCHEMA %I AUTHORIZATION %s;', {0}, relowner::regrole), \
+                (SELECT string_agg(format('GRANT USAGE ON SCHEMA %I TO %s;', {0}, \
+                    CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END), '') \
+                FROM aclexplode(coalesce(nspacl, acldefault('n', nspowner))) WHERE privilege_type = 'USAGE')) AS name \
+             FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
+             WHERE c.oid = {1}::regclass AND NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {0})",
+            literal(schema),
+            literal(table)
+        ))
+        .await
+    }
+
     /// Moves the tables into `schema`, with the sequences that they advance and with whatever the primary lacks.
     async fn move_into(&mut self, schema: &str) -> Result<(), EngineError> {
         self.run_each(&format!(
-            "(SELECT format('CREATE SCHEMA %I AUTHORIZATION %s; GRANT USAGE ON SCHEMA %1$I TO PUBLIC', {0}, relowner::regrole) AS name \
-                FROM pg_class WHERE oid IN ({1}) AND NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {0}) LIMIT 1) \
-             UNION ALL SELECT format('DROP TABLE IF EXISTS %I.%I CASCADE', {0}, relname) FROM pg_class c \
+            "SELECT format('DROP TABLE IF EXISTS %I.%I CASCADE', {0}, relname) FROM pg_class c \
                 JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid IN ({1}) AND nspname <> {0}",
             literal(schema),
             self.list
