@@ -25,8 +25,8 @@ pub(super) fn read_password(path: &Path) -> Result<String, String> {
     let text = std::fs::read_to_string(path).map_err(|error| {
         let file = path.display();
         Reason::ConfigInvalid.tag(format!(
-            "cannot read the password file {file}: {error}: correct its path in the configuration, or let the agent's user read \
-             it"
+            "cannot read the password file {file}: {error}: correct its path in the configuration, or let the agent and the \
+             archiver read it"
         ))
     })?;
     if text
