@@ -143,6 +143,27 @@ async fn acknowledged_rows_that_were_not_applied_survive_the_crash_of_the_replic
 }
 
 #[tokio::test]
+async fn a_stall_during_the_wait_for_the_applier_is_no_unknown_outcome() {
+    let cluster = Cluster::serving(&MARIADB, "mariadb-stall", 2).await;
+    cluster.semi_sync().await;
+    let (mut app, mut holder) = (cluster.client(0).await, cluster.admin(1).await);
+    insert(&mut app, 1).await.expect("write");
+    becomes(&mut holder, "SELECT COUNT(*) FROM t", 1).await;
+    run(&mut holder, "LOCK TABLES t READ").await.expect("hold the applier up");
+    insert(&mut app, 2).await.expect("write");
+    let stall = async {
+        let waits = "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'SELECT MASTER_GTID_WAIT%'";
+        becomes(&mut holder, waits, 1).await;
+        cluster.members[1].host.stand_still();
+    };
+    let upstream = cluster.upstream(0, false);
+    let (followed, ()) = tokio::join!(cluster.engine(1).follow(&upstream, 10 * SECOND), stall);
+    cluster.members[1].host.kill9();
+    let error = followed.expect_err("the server is stopped");
+    assert!(error.fault == Fault::Refused && error.detail.contains("no answer in time"), "{error}");
+}
+
+#[tokio::test]
 async fn a_former_primary_with_unacknowledged_writes_is_copied_anew_and_can_be_promoted_again() {
     let cluster = Cluster::serving(&ELSEWHERE, "mariadb-errant", 3).await;
     cluster.semi_sync().await;

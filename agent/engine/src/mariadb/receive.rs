@@ -284,8 +284,12 @@ async fn point_at(
         }
         *now = drain(sql, call, call.left()).await.map_err(|error| {
             tracing::warn!(%error, "the channel stays as it is: its relay logs are not applied");
-            let diverged = error.fault == Fault::Refused && channel.diverged();
-            if diverged { call.error(Fault::Diverged, error.detail) } else { error }
+            match error.fault {
+                Fault::Refused if channel.diverged() => call.error(Fault::Diverged, error.detail),
+                // The wait changes nothing. A timeout would count as an unknown outcome, for which the agent kills the server.
+                Fault::Timeout => call.error(Fault::Refused, error.detail),
+                _ => error,
+            }
         })?;
     }
     if now.waits && now.waiting > 0 {
