@@ -139,4 +139,4 @@ networkPolicy:
 
 test:
   # -- Image of Regent, for `helm test`.
-  image: regent:0.3.0
+  image: regent:0.4.0

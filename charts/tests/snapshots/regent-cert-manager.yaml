@@ -9,10 +9,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   podSelector:
     matchLabels:
@@ -37,10 +37,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -60,10 +60,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 automountServiceAccountToken: false
 ---
 # Source: regent/templates/rbac.yaml
@@ -75,10 +75,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
 # Watches its databases, and labels their pods with their role.
 - apiGroups: [""]
@@ -125,10 +125,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
@@ -144,10 +144,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-databases }
 subjects:
   - { kind: ServiceAccount, name: regent, namespace: regent-system }
@@ -161,10 +161,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-policies }
 subjects:
   - { kind: ServiceAccount, name: regent, namespace: regent-system }
@@ -180,10 +180,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -208,10 +208,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: regent }
 subjects:
   - { kind: ServiceAccount, name: regent, namespace: regent-system }
@@ -226,10 +226,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   selector:
     app.kubernetes.io/name: regent
@@ -248,10 +248,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
     regent.dev/metrics: controller
 spec:
   # Each controller is scraped by itself.
@@ -273,10 +273,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   replicas: 2
   revisionHistoryLimit: 3
@@ -294,10 +294,10 @@ spec:
         app.kubernetes.io/name: regent
         app.kubernetes.io/instance: regent
         app.kubernetes.io/component: controller
-        app.kubernetes.io/version: "0.3.0"
+        app.kubernetes.io/version: "0.4.0"
         app.kubernetes.io/part-of: regent
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: regent-0.3.0
+        helm.sh/chart: regent-0.4.0
     spec:
       serviceAccountName: regent
       automountServiceAccountToken: true
@@ -310,13 +310,13 @@ spec:
           type: RuntimeDefault
       containers:
         - name: controller
-          image: regent:0.3.0
+          image: regent:0.4.0
           imagePullPolicy: IfNotPresent
           command: [/regent-controller]
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
-            - { name: REGENT_IMAGE, value: "regent:0.3.0" }
+            - { name: REGENT_IMAGE, value: "regent:0.4.0" }
             - { name: REGENT_IMAGE_PULL_POLICY, value: "IfNotPresent" }
             - { name: REGENT_AGENT_RESOURCES, value: "{\"limits\":{\"cpu\":\"1\",\"memory\":\"256Mi\"},\"requests\":{\"cpu\":\"50m\",\"memory\":\"64Mi\"}}" }
             - { name: REGENT_SLICE_PORT, value: "database" }
@@ -385,10 +385,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   secretName: regent-webhook-ca
   commonName: regent-webhook-ca
@@ -407,10 +407,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   secretName: regent-webhook
   dnsNames:
@@ -430,10 +430,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   selfSigned: {}
 ---
@@ -447,10 +447,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   ca: { secretName: regent-webhook-ca }
 ---
@@ -463,10 +463,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
   annotations:
     # AKS writes the namespaces of every webhook anew, and helm would find them changed by somebody else.
     admissions.enforcer/disabled: "true"
@@ -571,10 +571,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -644,10 +644,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -717,10 +717,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -798,10 +798,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -838,10 +838,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   # It looks at everybody's pods: a fault of it must keep nobody from theirs.
   failurePolicy: Ignore
@@ -880,10 +880,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-primary-epoch
   validationActions: [Deny]
@@ -897,10 +897,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-primary-epoch-service
   validationActions: [Deny]
@@ -914,10 +914,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-controller-objects
   validationActions: [Deny]
@@ -931,10 +931,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-controller-pods
   validationActions: [Deny]
@@ -948,10 +948,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-agents
   validationActions: [Deny]
@@ -970,10 +970,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: test
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -989,7 +989,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: ready
-      image: regent:0.3.0
+      image: regent:0.4.0
       imagePullPolicy: IfNotPresent
       command:
         - /regent-controller

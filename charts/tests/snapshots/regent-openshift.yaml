@@ -9,10 +9,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   podSelector:
     matchLabels:
@@ -37,10 +37,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -60,10 +60,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 automountServiceAccountToken: false
 ---
 # Source: regent/templates/rbac.yaml
@@ -75,10 +75,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
 # Watches its databases, and labels their pods with their role.
 - apiGroups: [""]
@@ -125,10 +125,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
   - apiGroups: [admissionregistration.k8s.io]
     resources: [mutatingwebhookconfigurations]
@@ -145,10 +145,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
@@ -164,10 +164,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-databases }
 subjects:
   - { kind: ServiceAccount, name: regent, namespace: regent-system }
@@ -181,10 +181,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-webhook }
 subjects:
   - { kind: ServiceAccount, name: regent, namespace: regent-system }
@@ -198,10 +198,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-policies }
 subjects:
   - { kind: ServiceAccount, name: regent, namespace: regent-system }
@@ -217,10 +217,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -245,10 +245,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: regent }
 subjects:
   - { kind: ServiceAccount, name: regent, namespace: regent-system }
@@ -263,10 +263,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   selector:
     app.kubernetes.io/name: regent
@@ -285,10 +285,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
     regent.dev/metrics: controller
 spec:
   # Each controller is scraped by itself.
@@ -310,10 +310,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   replicas: 2
   revisionHistoryLimit: 3
@@ -331,10 +331,10 @@ spec:
         app.kubernetes.io/name: regent
         app.kubernetes.io/instance: regent
         app.kubernetes.io/component: controller
-        app.kubernetes.io/version: "0.3.0"
+        app.kubernetes.io/version: "0.4.0"
         app.kubernetes.io/part-of: regent
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: regent-0.3.0
+        helm.sh/chart: regent-0.4.0
     spec:
       serviceAccountName: regent
       automountServiceAccountToken: true
@@ -344,13 +344,13 @@ spec:
           type: RuntimeDefault
       containers:
         - name: controller
-          image: regent:0.3.0
+          image: regent:0.4.0
           imagePullPolicy: IfNotPresent
           command: [/regent-controller]
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
-            - { name: REGENT_IMAGE, value: "regent:0.3.0" }
+            - { name: REGENT_IMAGE, value: "regent:0.4.0" }
             - { name: REGENT_IMAGE_PULL_POLICY, value: "IfNotPresent" }
             - { name: REGENT_AGENT_RESOURCES, value: "{\"limits\":{\"cpu\":\"1\",\"memory\":\"256Mi\"},\"requests\":{\"cpu\":\"50m\",\"memory\":\"64Mi\"}}" }
             - { name: REGENT_SLICE_PORT, value: "database" }
@@ -414,10 +414,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
   annotations:
     # AKS writes the namespaces of every webhook anew, and helm would find them changed by somebody else.
     admissions.enforcer/disabled: "true"
@@ -521,10 +521,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -594,10 +594,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -667,10 +667,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -748,10 +748,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -788,10 +788,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   # It looks at everybody's pods: a fault of it must keep nobody from theirs.
   failurePolicy: Ignore
@@ -831,10 +831,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -864,10 +864,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-primary-epoch
   validationActions: [Deny]
@@ -881,10 +881,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-primary-epoch-service
   validationActions: [Deny]
@@ -898,10 +898,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-controller-objects
   validationActions: [Deny]
@@ -915,10 +915,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-controller-pods
   validationActions: [Deny]
@@ -932,10 +932,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-agents
   validationActions: [Deny]
@@ -953,10 +953,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-controller-webhook
   validationActions: [Deny]
@@ -971,10 +971,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: test
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -990,7 +990,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: ready
-      image: regent:0.3.0
+      image: regent:0.4.0
       imagePullPolicy: IfNotPresent
       command:
         - /regent-controller

@@ -9,10 +9,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: gateway
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   podSelector:
     matchLabels:
@@ -36,10 +36,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   podSelector:
     matchLabels:
@@ -64,10 +64,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: rest
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   podSelector:
     matchLabels:
@@ -88,10 +88,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -111,10 +111,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 ---
 # Source: regent/templates/gateway.yaml
 # Connects the web console to the agents. It checks each caller with the API server, and changes no Kubernetes object.
@@ -127,10 +127,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: gateway
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 ---
 # Source: regent/templates/rest.yaml
 # Databases by HTTP. It has no right and no token: callers bring their own, and the API server judges them.
@@ -143,10 +143,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: rest
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 automountServiceAccountToken: false
 ---
 # Source: regent/templates/serviceaccount.yaml
@@ -159,10 +159,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 automountServiceAccountToken: false
 ---
 # Source: regent/templates/databases.yaml
@@ -1525,10 +1525,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
   - apiGroups: [regent.dev]
     resources: [databases]
@@ -1597,10 +1597,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshotcontents]
@@ -1615,10 +1615,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: gateway
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
   # Finds the namespaces to offer a tenant.
   - { apiGroups: [regent.dev], resources: [databases], verbs: [list] }
@@ -1638,10 +1638,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
   - apiGroups: [regent.dev]
@@ -1657,10 +1657,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
@@ -1678,10 +1678,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
   - apiGroups: [regent.dev]
     resources: [databases, backups]
@@ -1705,10 +1705,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
 # Watches its databases, and labels their pods with their role.
 - apiGroups: [""]
@@ -1755,10 +1755,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
   - apiGroups: [admissionregistration.k8s.io]
     resources: [mutatingwebhookconfigurations]
@@ -1775,10 +1775,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
@@ -1794,10 +1794,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-databases-objects }
 subjects:
   - { kind: ServiceAccount, name: regent-databases, namespace: regent-system }
@@ -1811,10 +1811,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-databases-snapshots }
 subjects:
   - { kind: ServiceAccount, name: regent-databases, namespace: regent-system }
@@ -1828,10 +1828,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: gateway
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-gateway }
 subjects:
   - { kind: ServiceAccount, name: regent-gateway, namespace: regent-system }
@@ -1845,10 +1845,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-databases }
 subjects:
   - { kind: ServiceAccount, name: regent, namespace: regent-system }
@@ -1862,10 +1862,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-webhook }
 subjects:
   - { kind: ServiceAccount, name: regent, namespace: regent-system }
@@ -1879,10 +1879,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: regent-policies }
 subjects:
   - { kind: ServiceAccount, name: regent, namespace: regent-system }
@@ -1898,10 +1898,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -1922,10 +1922,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -1950,10 +1950,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: regent-databases-lease }
 subjects:
   - { kind: ServiceAccount, name: regent-databases, namespace: regent-system }
@@ -1968,10 +1968,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: regent }
 subjects:
   - { kind: ServiceAccount, name: regent, namespace: regent-system }
@@ -1986,10 +1986,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
     regent.dev/metrics: controller
 spec:
   clusterIP: None
@@ -2009,10 +2009,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: gateway
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   selector:
     app.kubernetes.io/instance: regent
@@ -2030,10 +2030,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: rest
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   type: ClusterIP
   selector:
@@ -2052,10 +2052,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   selector:
     app.kubernetes.io/name: regent
@@ -2074,10 +2074,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
     regent.dev/metrics: controller
 spec:
   # Each controller is scraped by itself.
@@ -2099,10 +2099,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   replicas: 2
   revisionHistoryLimit: 3
@@ -2116,10 +2116,10 @@ spec:
         app.kubernetes.io/name: regent
         app.kubernetes.io/instance: regent
         app.kubernetes.io/component: databases
-        app.kubernetes.io/version: "0.3.0"
+        app.kubernetes.io/version: "0.4.0"
         app.kubernetes.io/part-of: regent
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: regent-0.3.0
+        helm.sh/chart: regent-0.4.0
     spec:
       serviceAccountName: regent-databases
       # Variables of Services (REGENT_WEBHOOK_PORT) would be taken for options.
@@ -2133,14 +2133,14 @@ spec:
           type: RuntimeDefault
       containers:
         - name: databases
-          image: regent:0.3.0
+          image: regent:0.4.0
           imagePullPolicy: IfNotPresent
           command: [/regent-controller, databases]
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
             - { name: REGENT_WATCH_NAMESPACES, value: "" }
-            - { name: REGENT_IMAGE, value: "regent:0.3.0" }
+            - { name: REGENT_IMAGE, value: "regent:0.4.0" }
             - { name: REGENT_LEASE, value: regent-databases }
             - { name: REGENT_LOG_FORMAT, value: json }
             - { name: RUST_LOG, value: "info" }
@@ -2185,10 +2185,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   replicas: 2
   revisionHistoryLimit: 3
@@ -2206,10 +2206,10 @@ spec:
         app.kubernetes.io/name: regent
         app.kubernetes.io/instance: regent
         app.kubernetes.io/component: controller
-        app.kubernetes.io/version: "0.3.0"
+        app.kubernetes.io/version: "0.4.0"
         app.kubernetes.io/part-of: regent
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: regent-0.3.0
+        helm.sh/chart: regent-0.4.0
     spec:
       serviceAccountName: regent
       automountServiceAccountToken: true
@@ -2222,13 +2222,13 @@ spec:
           type: RuntimeDefault
       containers:
         - name: controller
-          image: regent:0.3.0
+          image: regent:0.4.0
           imagePullPolicy: IfNotPresent
           command: [/regent-controller]
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
-            - { name: REGENT_IMAGE, value: "regent:0.3.0" }
+            - { name: REGENT_IMAGE, value: "regent:0.4.0" }
             - { name: REGENT_IMAGE_PULL_POLICY, value: "IfNotPresent" }
             - { name: REGENT_AGENT_RESOURCES, value: "{\"limits\":{\"cpu\":\"1\",\"memory\":\"256Mi\"},\"requests\":{\"cpu\":\"50m\",\"memory\":\"64Mi\"}}" }
             - { name: REGENT_SLICE_PORT, value: "database" }
@@ -2290,10 +2290,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: gateway
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   replicas: 2
   revisionHistoryLimit: 3
@@ -2307,10 +2307,10 @@ spec:
         app.kubernetes.io/name: regent
         app.kubernetes.io/instance: regent
         app.kubernetes.io/component: gateway
-        app.kubernetes.io/version: "0.3.0"
+        app.kubernetes.io/version: "0.4.0"
         app.kubernetes.io/part-of: regent
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: regent-0.3.0
+        helm.sh/chart: regent-0.4.0
     spec:
       serviceAccountName: regent-gateway
       enableServiceLinks: false
@@ -2323,7 +2323,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: gateway
-          image: regent:0.3.0
+          image: regent:0.4.0
           imagePullPolicy: IfNotPresent
           command: [/regent-controller, gateway]
           env:
@@ -2372,10 +2372,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: rest
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   replicas: 2
   revisionHistoryLimit: 3
@@ -2389,10 +2389,10 @@ spec:
         app.kubernetes.io/name: regent
         app.kubernetes.io/instance: regent
         app.kubernetes.io/component: rest
-        app.kubernetes.io/version: "0.3.0"
+        app.kubernetes.io/version: "0.4.0"
         app.kubernetes.io/part-of: regent
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: regent-0.3.0
+        helm.sh/chart: regent-0.4.0
     spec:
       serviceAccountName: regent-rest
       automountServiceAccountToken: false
@@ -2407,7 +2407,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: rest
-          image: regent:0.3.0
+          image: regent:0.4.0
           imagePullPolicy: IfNotPresent
           command: [/regent-controller, rest]
           env:
@@ -2473,10 +2473,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
   annotations:
     # AKS writes the namespaces of every webhook anew, and helm would find them changed by somebody else.
     admissions.enforcer/disabled: "true"
@@ -2609,10 +2609,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -2729,10 +2729,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -2826,10 +2826,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -2923,10 +2923,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -2964,10 +2964,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -2989,10 +2989,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -3062,10 +3062,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -3135,10 +3135,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -3216,10 +3216,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -3256,10 +3256,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   # It looks at everybody's pods: a fault of it must keep nobody from theirs.
   failurePolicy: Ignore
@@ -3299,10 +3299,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -3332,10 +3332,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-databases-backups
   validationActions: [Deny]
@@ -3349,10 +3349,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-databases-pods
   validationActions: [Deny]
@@ -3366,10 +3366,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-databases-objects
   validationActions: [Deny]
@@ -3383,10 +3383,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-databases-disposal
   validationActions: [Deny]
@@ -3400,10 +3400,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: databases
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-databases-protected
   validationActions: [Deny]
@@ -3417,10 +3417,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-primary-epoch
   validationActions: [Deny]
@@ -3434,10 +3434,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-primary-epoch-service
   validationActions: [Deny]
@@ -3451,10 +3451,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-controller-objects
   validationActions: [Deny]
@@ -3468,10 +3468,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-controller-pods
   validationActions: [Deny]
@@ -3485,10 +3485,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-agents
   validationActions: [Deny]
@@ -3506,10 +3506,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
 spec:
   policyName: regent-controller-webhook
   validationActions: [Deny]
@@ -3524,10 +3524,10 @@ metadata:
     app.kubernetes.io/name: regent
     app.kubernetes.io/instance: regent
     app.kubernetes.io/component: test
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: regent
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: regent-0.3.0
+    helm.sh/chart: regent-0.4.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -3543,7 +3543,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: ready
-      image: regent:0.3.0
+      image: regent:0.4.0
       imagePullPolicy: IfNotPresent
       command:
         - /regent-controller
