@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::Epoch;
-use crate::state::{ClusterState, HistoryEntry, Outcome, taken_over};
+use crate::state::{AppointReason, ClusterState, HistoryEntry, Outcome, taken_over};
 use crate::view::ClusterView;
 
 /// Of which cluster they are, and of which of its lives.
@@ -80,8 +80,8 @@ impl Line {
 /// Whether a copy of the other site's data may take the place of what a member of `own` holds and that site lacks, without a person's word.
 /// `theirs`: that site's appointments; `held`: whose data the member is known to have.
 ///
-/// It may if it came from there, or a person has given it up since it served; or if the other site has taken over since, in order or because
-/// a person gave this one up. But where this one served again while that one was away, too, people may rely on what it wrote then:
+/// It may if it came from there, or a person has given it up since it served; or if the other site has taken over since in a planned site
+/// switchover. A site that was declared lost may hold the only copy of acknowledged writes. And where this one served again while that one was away, too, people may rely on what it wrote then:
 ///
 /// ```text
 ///   here:   served ──► lost                 served alone ──► lost       back, closed
@@ -94,7 +94,7 @@ pub fn may_be_replaced(own: &ClusterState, held: Option<&Line>, theirs: &[Histor
     if held.is_some_and(|held| held.served >= last.epoch) {
         return true;
     }
-    let Some(over) = taken_over(theirs) else { return false };
+    let Some(over) = taken_over(theirs).filter(|over| over.reason != AppointReason::Forced) else { return false };
     if taken_over(&own.history).is_some_and(|ours| ours.at_ms >= over.at_ms) {
         return false;
     }
@@ -111,7 +111,6 @@ mod tests {
 
     use super::*;
     use crate::ids::MemberId;
-    use crate::state::AppointReason;
 
     #[test]
     fn a_restore_at_the_other_site_is_told_from_a_failover_and_from_old_news() {
@@ -158,10 +157,8 @@ mod tests {
         let over = reign(7, 0, 20);
         assert!(may(&[], &[]), "it never served");
         assert!(may(&[reign(1, 2, 10), reign(0, 1, 19)], from_ref(&over)), "a planned change");
-        assert!(
-            may(&[reign(1, 2, 10), reign(1, 1, 30), reign(0, 1, 31)], from_ref(&over)),
-            "it was lost, and closed when it came back"
-        );
+        let forced = HistoryEntry { reason: AppointReason::Forced, ..over.clone() };
+        assert!(!may(&[reign(1, 2, 10), reign(1, 1, 30), reign(0, 1, 31)], &[forced]), "it was lost with its last writes");
         let alone = [reign(1, 2, 10), reign(1, 1, 30), reign(1, 1, 50), reign(0, 1, 51)];
         assert!(!may(&alone, &[over.clone(), reign(7, 7, 40)]), "it served alone until the other one came back");
         assert!(

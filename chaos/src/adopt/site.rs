@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use regent_core::message::Role;
-use regent_core::view::ClusterView;
+use regent_core::view::{ClusterView, MemberView};
 use regent_core::{EngineKind, MemberId};
 use serde_json::json;
 
@@ -193,7 +193,17 @@ async fn lose(one: &Cluster, two: &Cluster, say: &impl Fn(&str)) -> Result<()> {
     change(one, "take-over --lost", &["take-over", "--lost", "--yes"]).await?;
     writers.go_on().await.context("at the first site")?;
     say(&format!("the site that served was lost, and the other one serves after {:.1} s", at.elapsed().as_secs_f64()));
+    let copies = copied(two);
     start(two)?;
+    let keeps = |member: &&MemberView| member.why_not.contains("regentctl reinit");
+    let has_compared = |view: &ClusterView| follow(view, two.databases().count() - view.members.iter().filter(keeps).count());
+    let view = two.wait_until("each member of the lost site follows, or keeps its data", WHOLE, has_compared).await?;
+    ensure!(copied(two) == copies, "unreplicated writes were discarded without a command");
+    for member in view.members.iter().filter(keeps) {
+        let given_up = regentctl(two, &["reinit", &member.id.to_string(), "--force", "--yes"])?;
+        ensure!(given_up.status.success(), "regentctl reinit {}: {}", member.id, words(&given_up));
+        say(&format!("{} kept its unreplicated writes until `regentctl reinit`", member.id));
+    }
     two.wait_until("the lost site follows", WHOLE, |view| follow(view, two.databases().count())).await?;
     one.wait_healthy(WHOLE).await?;
     let told = writers.stop().await?;

@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep};
 use super::{ASK_PRIMARY, Operator, SHORT};
 
 const FOLLOW: &str = "follow";
-/// Said by a member of a site that has served alone, and was closed when both met again.
-const KEPT: &str = "it holds writes made while the other site was unreachable, which that site lacks: nothing was changed. To \
+/// Said by a member of a site that was declared lost or has served alone, and was closed when both met again.
+const KEPT: &str = "it may hold acknowledged writes that the other site never received: nothing was changed. To \
      discard them: `regentctl reinit MEMBER`. To keep them: stop the other site permanently, then `regentctl take-over --lost \
      --to MEMBER`";
 /// Between two looks at a server there.
