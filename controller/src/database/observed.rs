@@ -133,6 +133,8 @@ pub struct Claim {
     pub has_lately: bool,
     /// As [`DATA`] says; empty: nothing.
     pub data: String,
+    /// It was deleted, and exists only until its pod ends.
+    pub is_deleted: bool,
 }
 
 // === impl Set ===
@@ -206,6 +208,7 @@ impl Claim {
             name,
             number,
             has_lately: false,
+            is_deleted: claim.metadata.deletion_timestamp.is_some(),
             wanted: bytes(&requested(claim)).unwrap_or(0),
             has: capacity.and_then(|has| bytes(&has.0)).unwrap_or(0),
             data: claim.annotations().get(DATA).cloned().unwrap_or_default(),

@@ -12,7 +12,7 @@ use super::connection::{self, Account, Told};
 use super::kind::{Binding, Condition, Database, DatabaseStatus};
 use super::observed::{ObservedState, QUOTA};
 use super::rollout::RolloutPlan;
-use super::storage::{retained, size};
+use super::storage::{deleted, retained, size};
 use super::template::{Made, Others, Shape};
 use super::tune::Tuned;
 use super::upgrade::postgres;
@@ -22,7 +22,7 @@ use crate::cluster::objects::{Kind, Object};
 use crate::names::ClusterName;
 
 /// Reasons that only a person can take away.
-pub(super) const REFUSALS: [&str; 8] = [
+pub(super) const REFUSALS: [&str; 9] = [
     "NameTaken",
     "HistoryFound",
     "NoOrigin",
@@ -31,6 +31,7 @@ pub(super) const REFUSALS: [&str; 8] = [
     "VersionUnclear",
     "MajorVersion",
     "ClaimUnusable",
+    "ClaimDeleted",
 ];
 /// The next look while something is not as it shall be.
 pub(super) const SOON: Duration = Duration::from_secs(5);
@@ -177,6 +178,12 @@ pub(super) type Finding = Result<(), (&'static str, String)>;
 /// Decides. `now` is RFC 3339.
 #[must_use]
 pub fn plan(database: &Database, seen: &ObservedState, now: &str) -> Plan {
+    // The witness and the proxy stay too.
+    if !database.spec.running && deleted::finding(seen).is_err() {
+        let mut running = database.clone();
+        running.spec.running = true;
+        return plan(&running, seen, now);
+    }
     let spec = &database.spec;
     let mut course = rollout::course(database, seen, now);
     let mut steps = Vec::new();
@@ -190,7 +197,8 @@ pub fn plan(database: &Database, seen: &ObservedState, now: &str) -> Plan {
     let settled = match refusal {
         Ok(()) => {
             steps = self::steps(database, seen, &course, now);
-            let settled = course.finding.clone().and_then(|()| settled(database, seen, &steps, now));
+            let settled =
+                deleted::finding(seen).and_then(|()| course.finding.clone()).and_then(|()| settled(database, seen, &steps, now));
             let members_change = steps.iter().any(|step| matches!(step, Step::Apply(_)));
             let (witness_step, witness_settled) = witness::plan(database, seen, members_change);
             steps.append(&mut course.steps);
@@ -333,7 +341,7 @@ fn steps(database: &Database, seen: &ObservedState, course: &RolloutPlan, now: &
         steps.extend(found.keys.iter().cloned().map(Step::Apply));
         steps.extend(found.volumes.iter().cloned().map(Step::Make));
     }
-    if (differs || seen.lacks) && seen.unusable_claim.is_none() {
+    if (differs || seen.lacks) && seen.unusable_claim.is_none() && deleted::finding(seen).is_ok() {
         steps.extend(rollout::way(database, seen, &made.of, partition).filter(|_| rollout::may_switch_over(seen, now)));
         steps.extend(made.objects(partition).into_iter().map(Step::Apply));
     }
@@ -371,6 +379,7 @@ pub(super) fn copies_of(view: &View) -> impl Iterator<Item = &str> {
 }
 
 fn redundant(database: &Database, seen: &ObservedState, copies: usize) -> Finding {
+    deleted::finding(seen)?;
     let wanted = usize::try_from(database.spec.members).unwrap_or(0);
     match () {
         () if !database.spec.running => Err(("Sleeping", "the database is stopped".to_owned())),

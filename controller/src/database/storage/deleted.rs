@@ -1,0 +1,41 @@
+//! Claims that were deleted while their pods run. Kubernetes removes each one as soon as its pod ends.
+
+use crate::database::observed::ObservedState;
+use crate::database::plan::Finding;
+
+/// While this fails, the controller must not stop or replace pods.
+pub(crate) fn finding(seen: &ObservedState) -> Finding {
+    let members = seen.set.as_ref().map_or(0, |set| set.members);
+    let deleted = seen.claims.iter().filter(|claim| claim.is_deleted && claim.number < members);
+    let names: Vec<&str> = deleted.map(|claim| claim.name.as_str()).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "deleted claims vanish when their pods end, so the database is not stopped or updated: {}. Set the reclaim policy of their \
+         volumes to Retain. Then delete one of these pods at a time, while another member has all data",
+        names.join(", ")
+    );
+    Err(("ClaimDeleted", message))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::database::plan::tests::{database, healthy, reason};
+    use crate::database::plan::{Step, plan};
+
+    #[test]
+    fn a_database_with_deleted_claims_is_not_redundant_and_is_not_stopped() {
+        let (mut database, now) = (database(json!({ "engine": "postgres" })), "2026-11-21T10:00:00Z");
+        let mut seen = healthy(&database);
+        seen.set.as_mut().unwrap().members = 3;
+        seen.claims.iter_mut().for_each(|claim| claim.is_deleted = true);
+        assert_eq!(reason(&plan(&database, &seen, now), "Redundant"), "False ClaimDeleted");
+        database.spec.running = false;
+        let stopping = plan(&database, &seen, now);
+        assert!(!stopping.steps.iter().any(|step| matches!(step, Step::Apply(_))), "{:?}", stopping.steps);
+        assert!(stopping.status.says.contains("data-shop-2") && reason(&stopping, "Serving").starts_with("True"));
+    }
+}
