@@ -100,11 +100,28 @@ pub trait PartialRestore: Send + Sync {
         hold_events: bool,
     ) -> Result<Report, EngineError>;
 
+    /// On the temporary server: writes its accounts and all its databases as one script for the engine's own client.
+    ///
+    /// # Errors
+    /// As [`PartialRestore::restore`].
+    async fn dump(&self, _host: &dyn Host, _script: Script<'_>) -> Result<Report, EngineError> {
+        Err(EngineError::new("dump", Fault::Refused, "this engine has no logical dump"))
+    }
+
     /// Removes from the primary what [`PartialRestore::restore`] needed there, also after it failed or was cancelled.
     ///
     /// # Errors
     /// The server is unreachable, or no longer the primary.
     async fn clean_up(&self, primary: &Config) -> Result<(), EngineError>;
+}
+
+impl Report {
+    /// Adds one database of a dump.
+    pub(crate) fn add(&mut self, database: Self) {
+        self.tables += database.tables;
+        self.rows += database.rows;
+        self.left_out.extend(database.left_out);
+    }
 }
 
 impl Script<'_> {

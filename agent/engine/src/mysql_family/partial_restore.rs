@@ -4,6 +4,7 @@
 //!   temporary server ── copy, compare ──► database regent_restore ── RENAME TABLE ──► target ◄── routines, views, triggers, events
 //! ```
 
+mod dump;
 mod plan;
 mod primary;
 
@@ -24,6 +25,7 @@ use crate::host::Host;
 use crate::partial_restore::{Destination, Part, PartialRestore, Report, STAGING, Script, missing};
 
 const DOING: &str = "restore";
+const OPEN: &str = "SET GLOBAL read_only = OFF, GLOBAL max_allowed_packet = 1073741824";
 /// Reads the temporary server.
 const READER: TaskAccount<'_> = TaskAccount("regent_read", "127.0.0.1");
 /// Inserts the rows on MySQL, where the agent's account creates the definitions.
@@ -49,7 +51,7 @@ impl PartialRestore for Restorer {
 
     async fn find(&self, part: &Part) -> Result<u64, EngineError> {
         let mut session = self.own.connect(&step()).await?;
-        session.run(&step(), "SET GLOBAL read_only = OFF, GLOBAL max_allowed_packet = 1073741824").await?;
+        session.run(&step(), OPEN).await?;
         let databases = names(&mut session, "SHOW DATABASES").await?;
         if !databases.contains(&part.database) {
             return Err(missing(DOING, &Part { table: None, ..part.clone() }, &databases));
@@ -73,9 +75,7 @@ impl PartialRestore for Restorer {
         to: Destination<'_>,
         hold_events: bool,
     ) -> Result<Report, EngineError> {
-        // The temporary server is closed to clients.
-        let reader = READER.create(&self.own, &[READ, "USAGE /*!80000 , CONNECTION_ADMIN */ ON *.*"]).await?;
-        let mut source = Source::connect(&reader).await?;
+        let mut source = self.source().await?;
         // Only a database under its own name has its events.
         let notes = match part.table.is_none() && into == part.database {
             true => {
@@ -100,6 +100,13 @@ impl PartialRestore for Restorer {
         Ok(Report { notes, ..plan.report })
     }
 
+    async fn dump(&self, _host: &dyn Host, script: Script<'_>) -> Result<Report, EngineError> {
+        self.own.connect(&step()).await?.run(&step(), OPEN).await?;
+        let mut source = self.source().await?;
+        source.begin(&step()).await?;
+        dump::write(self.kind, &mut source, &mut Sink::connect(&self.own.clone().silent(), Some(script)).await?).await
+    }
+
     async fn clean_up(&self, primary: &Config) -> Result<(), EngineError> {
         let created = std::mem::take(&mut *self.created.lock().await);
         let admin = admin(self.kind, primary);
@@ -111,6 +118,11 @@ impl PartialRestore for Restorer {
 impl Restorer {
     pub(crate) fn new(kind: EngineKind, config: &Config) -> Self {
         Self { kind, own: admin(kind, config), created: Mutex::default() }
+    }
+
+    async fn source(&self) -> Result<Source, EngineError> {
+        // The temporary server is closed to clients.
+        Source::connect(&READER.create(&self.own, &[READ, "USAGE /*!80000 , CONNECTION_ADMIN */ ON *.*"]).await?).await
     }
 
     /// Loads the tables into the temporary server itself, which proves that the statements give the same rows.

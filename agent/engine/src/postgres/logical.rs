@@ -7,7 +7,7 @@
 //!   here, once                 the role regent_move_in, whose comment is the note; a password file, which each start removes
 //! ```
 
-mod accounts;
+pub(super) mod accounts;
 mod cleanup;
 mod compare;
 mod copy;

@@ -4,6 +4,7 @@
 
 mod database;
 mod dependencies;
+mod dump;
 mod load;
 mod script;
 mod table;
@@ -19,7 +20,7 @@ use super::{Postgres, compare};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::partial_restore::{Destination, Part, PartialRestore, Report, STAGING, missing, taken};
+use crate::partial_restore::{Destination, Part, PartialRestore, Report, STAGING, Script, missing, taken};
 use crate::traits::*;
 use crate::types::SyncRule;
 
@@ -114,6 +115,10 @@ impl PartialRestore for Postgres {
             (Destination::Primary(_), _) => {}
         }
         Ok(plan.report)
+    }
+
+    async fn dump(&self, host: &dyn Host, script: Script<'_>) -> Result<Report, EngineError> {
+        dump::write(self, host, script).await
     }
 
     async fn clean_up(&self, primary: &Config) -> Result<(), EngineError> {

@@ -48,9 +48,11 @@ const NOTES: &str = "\
     UNION ALL SELECT format('prepared transaction %L holds its locks. End it: COMMIT PREPARED %1$L or ROLLBACK PREPARED %1$L', gid) \
         FROM pg_prepared_xacts WHERE database = current_database() \
     UNION ALL SELECT format('%s is unlogged, so its contents are not restored', oid::regclass) FROM pg_class \
-        WHERE relpersistence = 'u' AND relkind IN ('r', 'S') \
-    UNION ALL SELECT 'pg_cron runs its jobs once the server starts. The setting cron.launch_active_jobs = off holds them' \
-        FROM pg_extension WHERE extname = 'pg_cron'";
+        WHERE relpersistence = 'u' AND relkind IN ('r', 'S')";
+const HAS_CRON: &str = "SELECT FROM pg_extension WHERE extname = 'pg_cron'";
+const CRON_RUNS: &str = "pg_cron runs its jobs once the server starts. --hold-events disables them";
+const HOLD_CRON: &str = "UPDATE cron.job SET active = false WHERE active \
+    RETURNING format('pg_cron job %s is disabled. To release it: SELECT cron.alter_job(%1$s, active := true)', jobid) AS note";
 
 const STATE: &str = "SELECT pg_get_wal_replay_pause_state() AS pause";
 
@@ -151,6 +153,11 @@ impl TemporaryOps for Postgres {
             let target = self.control.target().clone().in_database(&database).with("session_replication_role", "replica");
             let mut session = target.connect(call).await?;
             notes.extend(session.rows(NOTES).await?.iter().map(|row| format!("database {database}: {}", row.text("note"))));
+            match (session.rows(HAS_CRON).await?.is_empty(), handover.hold_events) {
+                (true, _) => {}
+                (false, false) => notes.push(format!("database {database}: {CRON_RUNS}")),
+                (false, true) => notes.extend(session.rows(HOLD_CRON).await?.iter().map(|row| row.text("note").to_owned())),
+            }
             // The database that it was a copy of may live, and receives by the same names.
             disable_subscriptions(&mut session).await?;
         }

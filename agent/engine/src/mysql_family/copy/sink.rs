@@ -25,19 +25,23 @@ pub(crate) struct Sink<'a> {
     pub(super) database: String,
     /// Gets every statement that [`Sink::run`] runs.
     script: Option<Script<'a>>,
+    /// Whether the script follows the session into each database.
+    pub(crate) records_use: bool,
 }
 
 impl<'a> Sink<'a> {
     pub(crate) async fn connect(target: &Target, script: Option<Script<'a>>) -> Result<Self, EngineError> {
         let session = target.clone().with_setup(PATIENT).with_setup(PRIVILEGED).connect(&step()).await?;
-        let (mut sink, [before, since]) = (Self { session, database: String::new(), script }, CURRENT_ROW_END);
+        let (mut sink, [before, since]) =
+            (Self { session, database: String::new(), script, records_use: false }, CURRENT_ROW_END);
         sink.run(&format!("{LENIENT};\n{FAITHFUL};\nSET {CURRENT} = {before} /*M!110500 , {CURRENT} = {since} */")).await?;
         Ok(sink)
     }
 
     pub(crate) async fn enter(&mut self, database: &str) -> Result<(), EngineError> {
         database.clone_into(&mut self.database);
-        Ok(self.session.run(&step(), &format!("USE {}", identifier(database))).await?)
+        let sql = format!("USE {}", identifier(database));
+        if self.records_use { self.run(&sql).await } else { Ok(self.session.run(&step(), &sql).await?) }
     }
 
     pub(crate) async fn run(&mut self, sql: &str) -> Result<(), EngineError> {

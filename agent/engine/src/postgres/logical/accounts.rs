@@ -97,6 +97,20 @@ impl Logical {
     }
 }
 
+/// A `psql` script that creates this server's roles. It leaves every role that exists already as it is.
+pub(in crate::postgres) async fn script(session: &mut Lease<'_>) -> Result<String, EngineError> {
+    // Regent's own roles come without any attribute, and only where objects can name them.
+    let named = "SELECT rolname::text AS role, format('CREATE ROLE %I', rolname) AS make FROM pg_roles WHERE rolname ~ '^regent(_|$)' \
+        AND (oid = 10 OR oid IN (SELECT refobjid FROM pg_shdepend UNION SELECT roleid FROM pg_auth_members))";
+    let own = session.rows(named).await?;
+    let facts = facts(session, &format!("{PEOPLE}, moved AS (SELECT * FROM pg_database WHERE false)"), true).await?;
+    let own = own.iter().map(|row| (row.text("role"), row.text("make")));
+    let statements = own.chain(facts.iter().map(|fact| (fact.role.as_str(), fact.make.as_str())));
+    let if_new =
+        |(role, make)| format!("SELECT {} WHERE {} <> ALL (:'existing'::text[]) \\gexec\n", literal(make), literal(role));
+    Ok("SELECT array_agg(rolname) AS existing FROM pg_roles \\gset\n".to_owned() + &statements.map(if_new).collect::<String>())
+}
+
 async fn facts(session: &mut Lease<'_>, with: &str, passwords: bool) -> Result<BTreeSet<Fact>, EngineError> {
     let more = if passwords { format!("UNION ALL {PASSWORDS}") } else { String::new() };
     let mut all = BTreeSet::new();

@@ -152,6 +152,14 @@ impl Planner<'_> {
         let published = graph.named(&parts).filter(|object| object.kind == "publication relation");
         let left_out: Vec<String> = lost.chain(published).map(Object::to_string).collect();
         self.plan.report.left_out.extend(left_out);
+        // The catalog does not record that an OID in a row names a large object.
+        let large_objects = format!(
+            "SELECT format('the large objects that %s.%I may refer to: restore the whole database for them', attrelid::regclass, attname) \
+             AS name FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid IN ({}) AND attnum > 0 \
+             AND 'oid'::regtype::oid IN (t.oid, typbasetype, typelem) AND EXISTS (SELECT FROM pg_largeobject_metadata)",
+            self.list
+        );
+        self.plan.report.left_out.extend(super::names(&mut self.session, &large_objects).await?);
         let ties = format!(
             "SELECT tableoid AS classid, oid AS objid, format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname) AS cut \
                 FROM pg_constraint WHERE conrelid IN ({0}) AND contype = 'f' AND conparentid = 0 \
