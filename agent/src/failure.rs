@@ -33,6 +33,7 @@ fn reason_of(cause: &(dyn Error + 'static)) -> Option<Reason> {
         ArchiveError::Refused { .. } | ArchiveError::Taken { .. } => Some(Reason::RepositoryRefused),
         ArchiveError::Full { .. } => Some(Reason::RepositoryFull),
         ArchiveError::Missing { .. } | ArchiveError::Damaged { .. } => Some(Reason::BackupDamaged),
+        ArchiveError::Forked(_) => Some(Reason::BackupForked),
         ArchiveError::Invalid(_) | ArchiveError::Local { .. } => None,
     }
 }

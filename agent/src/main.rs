@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 use regent_core::Reason;
 use regent_dataops::migrate::{adopt, online};
-use regent_dataops::{archiver, backup, dispose, journal, restore, upgrade};
+use regent_dataops::{archiver, backup, dispose, dump, journal, repository, restore, upgrade};
 use regent_node::config::ignored_files;
 use regent_node::logs::LogFormat;
 use regent_node::pod::{existing_data, install, old_binaries, ownership};
@@ -86,6 +86,10 @@ enum Command {
     Backup(backup::Args),
     /// Restore the newest backup into a temporary copy, test it, and record the result. Runs on any machine with the server binaries.
     VerifyBackup(restore::verify::Args),
+    /// Take, list or export logical dumps in the backup repository.
+    Dump(dump::Args),
+    /// Scrub the backup repository, list its backup histories, or resolve a fork.
+    Repository(repository::Args),
     /// Print the event journal that is archived in the backup repository, as JSON lines.
     #[command(after_help = "Examples:
   regent journal --config regent.yaml > journal.jsonl
@@ -246,7 +250,9 @@ impl Command {
             Self::Supervise(_) => Reason::SupervisorFailed,
             Self::Proxy(_) => Reason::ProxyFailed,
             Self::Check { .. } => Reason::ConfigInvalid,
-            Self::Archive(_) | Self::Backup(_) | Self::Journal(_) | Self::Dispose(_) => Reason::BackupFailed,
+            Self::Archive(_) | Self::Backup(_) | Self::Dump(_) | Self::Repository(_) | Self::Journal(_) | Self::Dispose(_) => {
+                Reason::BackupFailed
+            }
             Self::Restore(_) | Self::VerifyBackup(_) | Self::Volume(_) => Reason::RestoreFailed,
             Self::Adopt(_) | Self::MoveIn(_) => Reason::MigrationFailed,
             Self::Init(_) | Self::Join(_) | Self::JoinService(_) => Reason::SetupFailed,
@@ -300,6 +306,8 @@ fn main() -> ExitCode {
         Command::Certs(args) => certs(&args),
         Command::Check { config } => check(&config),
         Command::Backup(args) => backup::run(&args),
+        Command::Dump(args) => dump::run(&args),
+        Command::Repository(args) => repository::run(&args),
         Command::VerifyBackup(args) => restore::verify::run(&args),
         Command::Journal(args) => journal::run(&args),
         Command::Dispose(args) => dispose::run(&args),

@@ -166,11 +166,11 @@ fn a_backup_that_lacks_a_part_gives_way_to_an_older_one_and_is_named() {
     let newer = lose("2026-11-22T");
     let (good, said) = world.run("mariadb", &["--latest", "--dry-run"]);
     assert!(
-        good && said.contains("of 2026-11-21T10:00:00Z") && said.contains(&format!("{newer} lacks 1 of its parts")),
+        good && said.contains("of 2026-11-21T10:00:00Z") && said.contains(&format!("{newer}/part/00000000: it is missing")),
         "{said}"
     );
     let older = lose("2026-11-21T");
-    world.refused(&["--latest", "--dry-run"], &[&newer, &older, "lacks 1 of"]);
+    world.refused(&["--latest", "--dry-run"], &[&newer, &older, "[BackupDamaged]"]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Parses the JSON of a request into an [`Action`].
 
 use regent_core::MemberId;
+use regent_core::backup::RestoreOptions;
 use regent_core::requests::{ChangePrimary, HandOver, Recover, Reinitialize, Restore, TakeBack, Verify};
 use regent_core::view::ClusterView;
 use serde::de::DeserializeOwned;
@@ -62,8 +63,10 @@ pub(crate) fn action(path: &str, body: Value, backend: &dyn Backend, query: &Que
         "/passwords" => Action::Renew(read(body)?),
         "/cut" => Action::Cut(read(body)?),
         "/restore" => {
-            let Restore { to, founding, dry_run: checks } = read(body)?;
-            Action::Restore { wish: to, founding, dry_run: dry_run || checks }
+            let Restore { to, founding, backup, hold_events, dry_run: checks } = read(body)?;
+            let mut options = RestoreOptions::default();
+            (options.backup, options.hold_events) = (backup, hold_events);
+            Action::Restore { wish: to, founding, options, dry_run: dry_run || checks }
         }
         "/recover" => {
             let Recover { member, lost, dry_run: checks } = read(body)?;

@@ -32,6 +32,7 @@ fn is_public(path: &[String]) -> bool {
         (_, "/cluster") => "name scope engine cluster_id phase",
         (_, "/patroni") => "state role replication_state database_system_identifier",
         (_, "/config") => "durability acknowledge",
+        (_, "/backups") => "member history",
         (_, "/restore") => "id upgrade",
         (_, "/history" | "history") => "reason outcome",
         (_, "members" | "regent") => {
@@ -49,7 +50,7 @@ fn is_public(path: &[String]) -> bool {
         ("/cluster", "handed_over") => "heir",
         ("/patroni", "patroni") => "name scope version",
         ("/patroni", "replication") => "application_name client_addr state sync_state",
-        ("/backups", "bases") => "id member founding version",
+        ("/backups", "bases" | "dumps") => "id member founding version",
         ("/backups", "drill") => "member base",
         _ => "",
     };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use regent_core::backup::{BackupStatus, RestoreStatus, RestoreWish};
+use regent_core::backup::{BackupStatus, RestoreOptions, RestoreStatus, RestoreWish};
 use regent_core::view::{ClusterView, MemberView, SiteView};
 use regent_core::{Epoch, MemberId, Settings};
 
@@ -154,6 +154,8 @@ pub enum Action {
         wish: RestoreWish,
         /// Out of these backups; `None`: the cluster's own.
         founding: Option<String>,
+        /// The other choices.
+        options: RestoreOptions,
         /// Check only.
         dry_run: bool,
     },

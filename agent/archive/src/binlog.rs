@@ -123,6 +123,10 @@ impl Walk {
         self.open.as_ref().map(|open| (&open.begins.gtid, open.begins.offset))
     }
 
+    pub(crate) fn is_between_transactions(&self) -> bool {
+        self.rest == 0 && self.open.is_none()
+    }
+
     /// Goes on with the next file.
     pub(crate) fn next_file(&mut self) {
         (self.offset, self.rest, self.open) = (0, 0, None);

@@ -8,17 +8,20 @@
 //! ```
 
 mod clocks;
+mod damaged;
 mod named;
 mod sparse;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use jiff::Timestamp;
 use regent_core::Reason;
 use regent_core::position::Position;
 use serde::Serialize;
 
+use crate::damage::Damage;
 use crate::layout::{BaseId, Began, Manifest, Piece, Reign, Verified};
 use crate::lineage::{has, is_on};
 use crate::summary::Omitted;
@@ -50,6 +53,11 @@ pub struct Catalogue {
     /// Only within an [`crate::Outline`]: what is omitted before a place, and each piece's place in the full line.
     omitted: BTreeMap<usize, Omitted>,
     full_places: Vec<usize>,
+    pub(crate) damage: Vec<Damage>,
+    /// The base backups that no restore can start from, and why.
+    pub(crate) unusable: BTreeMap<BaseId, String>,
+    /// The places of the pieces whose header is known, but whose bytes are damaged.
+    unreadable: BTreeSet<usize>,
 }
 
 /// Where somebody wants to be.
@@ -187,12 +195,21 @@ impl Catalogue {
 
     /// Whether a restore may begin with this base: it holds nothing that never counted.
     pub(crate) fn is_good(&self, base: &Base) -> bool {
-        !self.reach(base).strays
+        !self.unusable.contains_key(&base.id) && !self.reach(base).strays
+    }
+
+    /// Whether another copy of the cluster took the backup, or it holds more of its epoch than the next primary did.
+    fn is_foreign(&self, Manifest { promotion, position, .. }: &Manifest) -> bool {
+        let Some(promotion) = promotion else { return false };
+        let promoted_ms = self.began.get(&promotion.reign).and_then(|began| began.promoted_ms);
+        let next = self.began.values().find(|began| began.follows.is_some_and(|(reign, _)| reign == promotion.reign));
+        promoted_ms.is_some_and(|ms| ms != promotion.at_ms) || next.is_some_and(|next| !has(&next.position, position))
     }
 
     /// All good bases.
     fn reaches_of_bases(&self) -> impl DoubleEndedIterator<Item = (&Base, Reach)> {
-        self.bases.iter().map(|base| (base, self.reach(base))).filter(|(_, reach)| !reach.strays)
+        let usable = self.bases.iter().filter(|base| !self.unusable.contains_key(&base.id));
+        usable.map(|base| (base, self.reach(base))).filter(|(_, reach)| !reach.strays)
     }
 
     /// What everything up to this piece holds. Histories of PostgreSQL are long, and stand once for an epoch.
@@ -214,7 +231,12 @@ impl Catalogue {
     pub(crate) fn needed_from(&self, base: &Base) -> Option<&Piece> {
         let reach = self.reach(base);
         // The one before shows that nothing is missing between.
-        self.line.get(self.file_start(reach.first).min(reach.first.saturating_sub(1)))
+        self.line.get(self.restart_point(reach.first).min(reach.first.saturating_sub(1)))
+    }
+
+    /// Whether the archive has everything up to `position`.
+    pub(crate) fn has_archived(&self, position: &Position) -> bool {
+        self.line.last().is_some_and(|last| has(&self.reaches(last), position))
     }
 
     /// The newest instant that can be had.
@@ -250,13 +272,17 @@ impl Catalogue {
     /// The store does not have what is needed; with the nearest instants for which it has.
     pub fn answer(&self, wish: &Wish) -> Result<Plan, Refusal> {
         if self.reaches_of_bases().next().is_none() {
-            let why = Reason::NoBaseBackup.tag("there is no finished backup yet: take one with `regentctl backup now`");
+            let why = match self.losses().next_back() {
+                Some(damage) if damage.needs_another_key() => Reason::BackupKeyInvalid.tag("no base backup can be decrypted"),
+                Some(_) => Reason::BackupDamaged.tag("there is no intact base backup to start from"),
+                None => Reason::NoBaseBackup.tag("there is no finished backup yet: take one with `regentctl backup now`"),
+            };
             return Err(Refusal { why, before: None, after: None });
         }
         match wish {
             Wish::Latest => {
                 let (base, reach) = self.reaches_of_bases().max_by_key(|(_, reach)| reach.span.to).expect("there is a base");
-                Ok(self.plan(base, &reach, reach.end, wish))
+                self.check_end(&reach).map(|()| self.plan(base, &reach, reach.end, wish))
             }
             // A base's own instant needs no log.
             Wish::At(at) if self.bases.iter().any(|base| base.manifest.at == *at) => self.at(*at, wish),
@@ -342,7 +368,10 @@ impl Catalogue {
                 piece.number == 1 && first() == Some((before.reign, before.number))
             }
         });
-        if follows { Join::Goes } else { Join::Hole }
+        if follows || index.checked_sub(1).is_some_and(|before| piece.adjoins(&self.line[before])) {
+            return Join::Goes;
+        }
+        piece.starts.as_deref().filter(|_| piece.standalone).map_or(Join::Hole, Join::Anew)
     }
 
     /// The first piece with something that the base lacks.
@@ -363,8 +392,29 @@ impl Catalogue {
             }
         };
         let end = if goes_on { self.breaks.iter().copied().find(|end| *end > first).unwrap_or(self.line.len()) } else { first };
+        let end = self.unreadable.range(self.first_read(first)..end).next().map_or(end, |damaged| first.max(*damaged));
+        let strays = strays || self.is_foreign(&base.manifest);
         let to = end.checked_sub(1).map_or(*at, |last| self.line[last].complete.max(*at));
         Reach { first, end, span: Span { from: *at, to }, strays }
+    }
+
+    /// The last place up to `first` from which the log can be read without earlier pieces.
+    pub(crate) fn restart_point(&self, first: usize) -> usize {
+        let is_standalone = |place: &usize| self.line.get(*place).is_some_and(|piece| piece.standalone);
+        if is_standalone(&first) {
+            return first;
+        }
+        let start = self.file_start(first);
+        (start..first).rfind(is_standalone).unwrap_or(start)
+    }
+
+    /// The first piece that a restore downloads. A PostgreSQL backup has the earlier part of the segment.
+    fn first_read(&self, first: usize) -> usize {
+        if self.is_wal() { first } else { self.restart_point(first) }
+    }
+
+    fn is_wal(&self) -> bool {
+        self.line.first().is_some_and(|piece| matches!(piece.reaches, Position::Postgres(_)))
     }
 
     /// Log files are brought back whole: where the first piece begins in the middle of one, those before it are needed, too.
@@ -380,7 +430,8 @@ impl Catalogue {
     }
 
     fn plan(&self, base: &Base, reach: &Reach, end: usize, wish: &Wish) -> Plan {
-        let from = if end > reach.first { self.file_start(reach.first) } else { reach.first };
+        let start = if self.is_wal() { self.file_start(reach.first) } else { self.restart_point(reach.first) };
+        let from = if end > reach.first { start } else { reach.first };
         let whole = if matches!(wish, Wish::Latest) { end } else { end.saturating_sub(1).max(reach.first) };
         let held = whole.checked_sub(1).filter(|last| *last >= reach.first).map(|last| self.reaches(&self.line[last]));
         let mut pieces = self.line[from..end].to_vec();
@@ -399,6 +450,24 @@ impl Catalogue {
             wish: wish.clone(),
             reaches: held.unwrap_or_else(|| base.manifest.position.clone()),
         }
+    }
+}
+
+// === impl Plan ===
+
+impl Plan {
+    /// Its pieces without those that a PostgreSQL base backup makes unnecessary.
+    pub(crate) fn needed(&self) -> &[Piece] {
+        let is_in_base = |piece: &&Piece| match (&piece.reaches, &self.position) {
+            (Position::Postgres(piece), Position::Postgres(base)) => piece.lsn <= base.lsn && piece.timeline <= base.timeline,
+            _ => false,
+        };
+        &self.pieces[self.pieces.iter().take_while(is_in_base).count()..]
+    }
+
+    pub(crate) fn reads_any(&self, pieces: &RangeInclusive<PieceId>) -> bool {
+        let ends = self.needed().first().zip(self.needed().last());
+        ends.is_some_and(|(first, last)| first.id() <= *pieces.end() && *pieces.start() <= last.id())
     }
 }
 

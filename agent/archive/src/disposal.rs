@@ -20,10 +20,10 @@ pub fn due(catalogue: &Catalogue, names: &[BaseId], cutoff: Timestamp, is_archiv
     let line = catalogue.line();
     let continued = line.len().checked_sub(1).filter(|_| is_archiving || !remaining.is_empty());
     let log_before = match first_young(line, cutoff).or(continued) {
-        // A log file can be replayed only from its start, also on a base backup that is still to be taken.
+        // Also a base backup that is still to be taken needs a place from which the log can be read.
         Some(first) => {
             let needed = remaining.iter().filter_map(|base| catalogue.needed_from(base));
-            needed.chain(line.get(catalogue.file_start(first))).map(|piece| (piece.reign, piece.number)).min()
+            needed.chain(line.get(catalogue.restart_point(first))).map(|piece| (piece.reign, piece.number)).min()
         }
         None => line.last().map(|last| (last.reign, last.number + 1)),
     };

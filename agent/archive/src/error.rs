@@ -55,6 +55,9 @@ pub enum Error {
         /// Why.
         why: String,
     },
+    /// Another copy of the cluster has written to this backup history.
+    #[error("the backup history has forked: {}", .0.why)]
+    Forked(Box<crate::fork::Fork>),
     /// A local file or directory.
     #[error("{what} {}: {source}", .path.display())]
     Local {

@@ -2,6 +2,8 @@
 //!
 //! The result is exactly what must be replayed: a binlog ends after the last wanted transaction, and WAL is zeroed after it.
 
+pub(crate) mod base_segment;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
@@ -13,8 +15,8 @@ use regent_sys::fs::{self, File, OpenOptions};
 
 use crate::catalogue::{Plan, Wish};
 use crate::error::Error;
-use crate::layout::{Piece, Reign};
-use crate::lineage::counts;
+use crate::layout::{Extent, Piece, Reign};
+use crate::lineage::{counts, has};
 use crate::place::Log;
 use crate::write_times::{self, Cut};
 use crate::{binlog, wal, wal_edit};
@@ -28,8 +30,10 @@ pub(crate) struct Files {
     plan: Plan,
     engine: EngineKind,
     open: Option<(Reign, String, File, u64)>,
-    /// A piece was taken.
+    /// A piece with bytes was taken.
     begun: bool,
+    /// See [`Files::offer_prefix`].
+    prefix: Vec<u8>,
     done: Vec<(Reign, PathBuf)>,
     /// What each epoch has stored whole.
     stored: BTreeMap<Reign, Position>,
@@ -58,8 +62,37 @@ impl Files {
             before,
             open: None,
             begun: false,
+            prefix: Vec::new(),
             done: Vec::new(),
             stored: BTreeMap::new(),
+        }
+    }
+
+    /// Gives the first file its beginning, in case the first piece starts in the middle of it.
+    pub(crate) fn offer_prefix(&mut self, prefix: Vec<u8>) {
+        if !self.begun && !prefix.is_empty() {
+            self.prefix = prefix;
+        }
+    }
+
+    /// Opens the file of an extent. Returns false if the extent is skipped.
+    fn open_for(&mut self, reign: Reign, extent: &Extent) -> Result<bool, Error> {
+        let open = self.open.as_ref().filter(|(open, file, ..)| (*open, file) == (reign, &extent.file));
+        match open.map(|(.., length)| *length) {
+            length if extent.bytes == 0 => Ok(length.is_some()),
+            _ if extent.offset == 0 => self.begin(reign, &extent.file, &[]).map(|()| true),
+            // Recovery would take the hole for the end of the WAL.
+            Some(length) if self.engine == EngineKind::Postgres && length < extent.offset => {
+                Err(Error::damaged(&extent.file, "a part of it is missing"))
+            }
+            Some(_) => Ok(true),
+            None if self.begun || self.open.is_some() => Err(Error::damaged(&extent.file, "its beginning is missing")),
+            // The first piece may begin with the end of a file that is older than what is needed.
+            None if self.prefix.is_empty() => Ok(false),
+            None => {
+                let prefix = std::mem::take(&mut self.prefix);
+                self.begin(reign, &extent.file, &prefix).map(|()| true)
+            }
         }
     }
 
@@ -71,16 +104,8 @@ impl Files {
             let (own, rest) =
                 bytes.split_at(some.ok_or_else(|| Error::damaged(&extent.file, "its archived chunk is truncated"))?);
             bytes = rest;
-            let goes_on = self.open.as_ref().is_some_and(|(reign, file, ..)| (*reign, file) == (piece.reign, &extent.file));
-            if !goes_on || (extent.offset == 0 && extent.bytes > 0) {
-                if extent.offset > 0 || extent.bytes == 0 {
-                    // The first piece may begin with the end of a file that is older than what is needed.
-                    if extent.bytes > 0 && (self.begun || self.open.is_some()) {
-                        return Err(Error::damaged(&extent.file, "its beginning is missing"));
-                    }
-                    continue;
-                }
-                self.begin(piece.reign, &extent.file)?;
+            if !self.open_for(piece.reign, extent)? {
+                continue;
             }
             let Some((.., file, length)) = &mut self.open else { continue };
             // WAL stands where it stood. Of a binary log, transactions may have been left out that were stored before.
@@ -95,11 +120,11 @@ impl Files {
             cut.see_piece((self.done.len() - 1, *length), piece.complete);
         }
         self.stored.insert(piece.reign, piece.reaches.clone());
-        self.begun = true;
+        self.begun |= !piece.is_idle();
         Ok(())
     }
 
-    fn begin(&mut self, reign: Reign, name: &str) -> Result<(), Error> {
+    fn begin(&mut self, reign: Reign, name: &str, prefix: &[u8]) -> Result<(), Error> {
         if name.contains('/') || name.starts_with('.') {
             return Err(Error::damaged(name, "it is not a valid log file name"));
         }
@@ -108,7 +133,8 @@ impl Files {
         fs::create_dir_all(&folder).map_err(Error::local("make", &folder))?;
         let path = folder.join(name);
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(&path);
-        self.open = Some((reign, name.to_owned(), file.map_err(Error::local("write", &path))?, 0));
+        let file = file.and_then(|file| file.write_all_at(prefix, 0).map(|()| file)).map_err(Error::local("write", &path))?;
+        self.open = Some((reign, name.to_owned(), file, prefix.len() as u64));
         self.done.retain(|(_, done)| *done != path);
         self.done.push((reign, path));
         Ok(())
@@ -116,7 +142,10 @@ impl Files {
 
     /// Cuts the log where the wish ends.
     pub(crate) fn finish(mut self) -> Result<Log, Error> {
-        self.open = None;
+        let last = self.plan.pieces.last().filter(|last| self.begun && !has(&self.plan.position, &last.reaches));
+        if let (None, Some(extent)) = (self.open.take(), last.and_then(|last| last.extents.first())) {
+            return Err(Error::damaged(&extent.file, "its beginning is missing"));
+        }
         match self.plan.position.clone() {
             Position::Postgres(base) => self.finish_wal(&base),
             base => self.finish_binlog(base),
@@ -343,7 +372,7 @@ mod tests {
     use regent_core::Epoch;
 
     use super::*;
-    use crate::layout::{BaseId, Extent};
+    use crate::layout::BaseId;
 
     #[test]
     fn a_log_that_ends_before_the_newest_timeline_parts_has_the_name_of_the_one_before() {
@@ -364,6 +393,8 @@ mod tests {
             ended: Vec::new(),
             last: None,
             stored: 0,
+            standalone: false,
+            starts: None,
         };
         let plan = |wish| Plan {
             base: BaseId::new(Timestamp::UNIX_EPOCH, 1),

@@ -1,6 +1,6 @@
 //! The objects in a backup repository and their names. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -8,6 +8,8 @@ use jiff::Timestamp;
 use regent_core::position::Position;
 use regent_core::{EngineKind, Epoch};
 use serde::{Deserialize, Serialize};
+
+use crate::fork::{self, Promotion};
 
 /// One appointment of a primary: who writes under its name is alone. Epochs are counted within a generation; a new one begins when
 /// a cluster goes on without a lost majority, which may go on, too.
@@ -77,6 +79,15 @@ pub struct Manifest {
     /// The files were read from a running server. A restore must recover them before it replays the archive.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub streamed: bool,
+    /// The public keys that it is encrypted to. Filled in by the store. Earlier releases recorded none.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub recipients: BTreeSet<String>,
+    /// Of the primary that held all of [`Manifest::position`]. Positions alone do not tell two copies of a cluster apart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub promotion: Option<Promotion>,
+    /// `backup.at` when it was taken. The default schedule is the empty string.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<String>,
 }
 
 /// A base was promoted, written to and read after it was stored.
@@ -107,6 +118,9 @@ pub struct Began {
     /// The last piece that counts before its first one; `None` where the log begins, or begins anew.
     #[serde(default)]
     pub follows: Option<(Reign, u64)>,
+    /// See [`Promotion::at_ms`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub promoted_ms: Option<u64>,
 }
 
 /// Some bytes of one of the server's log files.
@@ -148,6 +162,12 @@ pub struct Piece {
     /// Size in the store, bytes.
     #[serde(default)]
     pub stored: u64,
+    /// A restore can begin its log with this piece, without the earlier part of the file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub standalone: bool,
+    /// What the piece before it reaches, in case that one is lost. An index omits this where it lists both.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub starts: Option<Box<Position>>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde gives a reference")]
@@ -168,6 +188,21 @@ pub(crate) mod name {
     pub(crate) const INDEX: &str = "index";
     pub(crate) const SUMMARY: &str = "summary";
     pub(crate) const DRILLS: &str = "drills";
+    pub(crate) const DUMPS: &str = "dumps/";
+    pub(crate) const OUTCOMES: &str = "outcomes";
+    pub(crate) const FORK: &str = "fork.json";
+    pub(crate) const ABANDONED: &str = "abandoned.json";
+    pub(crate) const PREDECESSOR: &str = "predecessor.json";
+    pub(crate) const VERIFIED: &str = "verified.json";
+    pub(crate) const CHECKSUMS: &str = "checksums.json";
+
+    pub(crate) fn outcome(kind: &str, number: u64) -> String {
+        format!("{OUTCOMES}/{kind}/{number:020}.json")
+    }
+
+    pub(crate) fn checksums(base: &BaseId) -> String {
+        format!("{}/{CHECKSUMS}", self::base(base))
+    }
 
     pub(crate) fn drill(number: u64) -> String {
         format!("{DRILLS}/{number:020}.json")
@@ -182,7 +217,7 @@ pub(crate) mod name {
     }
 
     pub(crate) fn verified(base: &BaseId) -> String {
-        format!("{}/verified.json", self::base(base))
+        format!("{}/{VERIFIED}", self::base(base))
     }
 
     pub(crate) fn part(base: &BaseId, number: u64) -> String {
@@ -212,6 +247,7 @@ pub fn founding_id(cluster: &str, life: u64) -> String {
 #[must_use]
 pub fn cluster_and_life(founding: &str) -> (&str, u64) {
     const UUID: usize = 36;
+    let founding = fork::root(founding);
     let life = founding.get(UUID..).and_then(|rest| rest.strip_prefix('-')?.parse().ok());
     life.map_or((founding, 0), |life| (&founding[..UUID], life))
 }
@@ -270,6 +306,9 @@ impl Manifest {
             invalid_databases: Vec::new(),
             parent: None,
             streamed: false,
+            recipients: BTreeSet::new(),
+            promotion: None,
+            schedule: None,
         }
     }
 }
@@ -300,7 +339,8 @@ impl BaseId {
     }
 
     /// When its upload began. `None` for a name that Regent did not give.
-    pub(crate) fn time(&self) -> Option<Timestamp> {
+    #[must_use]
+    pub fn time(&self) -> Option<Timestamp> {
         let (time, random) = self.stem().split_once('-')?;
         let time = time.parse().ok()?;
         (Self::new(time, u32::from_str_radix(random, 16).ok()?).0 == self.stem()).then_some(time)
@@ -326,10 +366,28 @@ impl FromStr for BaseId {
 // === impl Piece ===
 
 impl Piece {
+    pub(crate) fn id(&self) -> (Reign, u64) {
+        (self.reign, self.number)
+    }
+
+    /// It only records that nothing was written.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.extents.iter().all(|extent| extent.bytes == 0)
+    }
+
+    /// Whether no byte of the log lies between `before` and this piece, whatever their numbers are.
+    pub(crate) fn adjoins(&self, before: &Self) -> bool {
+        if self.reign != before.reign {
+            return self.number == 1 && self.starts.as_deref() == Some(&before.reaches);
+        }
+        let ends = before.extents.last().zip(self.extents.first());
+        ends.is_some_and(|(last, first)| last.file == first.file && last.offset + last.bytes == first.offset)
+    }
+
     /// Histories of PostgreSQL are the same in all pieces of an epoch, and long in old clusters: they stand in [`Began`] alone.
     #[must_use]
     pub(crate) fn without_ancestors(mut self) -> Self {
-        for position in [Some(&mut self.reaches), self.after.as_mut()].into_iter().flatten() {
+        for position in [Some(&mut self.reaches), self.after.as_mut(), self.starts.as_deref_mut()].into_iter().flatten() {
             if let Position::Postgres(wal) = position {
                 wal.ancestors.clear();
             }

@@ -60,7 +60,7 @@ impl Whose {
     /// Whether it is the one that is meant before all others.
     #[must_use]
     pub fn is_first(&self, founding: &str) -> bool {
-        matches!(self, Self::Own(cluster, Some(life)) if founding_id(cluster, *life) == founding)
+        matches!(self, Self::Own(cluster, Some(life)) if founding_id(cluster, *life) == crate::fork::root(founding))
     }
 }
 

@@ -1,18 +1,24 @@
 //! Reads and writes one backup history in the repository.
 
-mod base;
+pub(crate) mod base;
 mod dispose;
 mod drills;
+mod dumps;
+pub(crate) mod envelope;
 mod expire;
+mod histories;
 mod key;
 mod life;
 mod log;
+mod outcomes;
 mod outline;
 mod pieces;
+mod scrub;
 mod summaries;
+mod tolerant;
 pub(crate) mod writers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -20,15 +26,19 @@ use regent_core::Reason;
 use regent_sys::fs;
 use tokio::task::spawn_blocking;
 
-use crate::catalogue::{Base, Catalogue};
+use crate::catalogue::{Base, Catalogue, PieceId};
+use crate::damage::{Damage, MISSING};
 use crate::error::Error;
-use crate::layout::{BaseId, Began, Founding, Reign, Verified, name};
+use crate::layout::{BaseId, Began, Reign, Verified, name};
 use crate::paged::chain::restorable;
 use crate::store::Store;
 
 pub use dispose::Disposable;
+pub use dumps::Dumps;
+pub use histories::Predecessor;
 pub use life::{Life, Overview};
 pub use log::Log;
+pub use outcomes::{Failure, Scrub, Task};
 pub use outline::Outline;
 
 /// Parts that come down at once. Each takes up to 32 MiB of memory.
@@ -40,6 +50,9 @@ const MANY: usize = 32;
 #[derive(Clone, Debug)]
 pub struct Place {
     pub(crate) store: Store,
+    noted: tolerant::Noted,
+    /// Set by [`Place::before`]: later pieces belong to another fork.
+    last: Option<PieceId>,
 }
 
 /// How far a copy has come.
@@ -54,49 +67,23 @@ pub struct Progress {
 /// Is told of each part that is done.
 pub type Told<'a> = &'a (dyn Fn(Progress) + Send + Sync);
 
-// === impl Store ===
-
-impl Store {
-    /// All foundings of a cluster of this name, oldest first.
-    ///
-    /// # Errors
-    ///
-    /// The store cannot be read.
-    pub async fn foundings(&self, cluster: &str) -> Result<Vec<Founding>, Error> {
-        let here = &self.below(cluster);
-        let read = |id: String| async move { here.find_json::<Founding>(&format!("{id}/{}", name::FOUNDING)).await };
-        let found: Vec<_> = stream::iter(here.folders("").await?).map(read).buffered(MANY).try_collect().await?;
-        let mut foundings: Vec<Founding> = found.into_iter().flatten().collect();
-        foundings.sort_by_key(|founding| founding.at);
-        Ok(foundings)
-    }
-}
-
 // === impl Place ===
 
 impl Place {
     /// The backups of one founding of a cluster.
     #[must_use]
     pub fn open(store: &Store, cluster: &str, founding: &str) -> Self {
-        Self { store: store.below(cluster).below(founding) }
+        Self::of(store.below(cluster).below(founding))
     }
 
-    /// Writes down whose backups these are, once.
-    ///
-    /// # Errors
-    ///
-    /// The store refuses, or is away.
-    pub async fn found(&self, founding: &Founding) -> Result<(), Error> {
-        match self.store.find_json::<Founding>(name::FOUNDING).await? {
-            Some(known) if known.engine == founding.engine => Ok(()),
-            Some(known) => Err(Error::Invalid(Reason::BackupIncompatible.tag(format!(
-                "{} holds backups of {}, not of {}",
-                self.store.url(),
-                known.engine,
-                founding.engine
-            )))),
-            None => self.store.put_json(name::FOUNDING, founding).await,
-        }
+    /// Whether new objects are encrypted.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.store.key().is_some()
+    }
+
+    fn of(store: Store) -> Self {
+        Self { store, noted: tolerant::Noted::default(), last: None }
     }
 
     /// Everything that is known of this founding, from names and headers alone: no key is needed. It holds every piece header,
@@ -111,14 +98,33 @@ impl Place {
 
     /// All finished backups whose ancestors exist.
     pub(crate) async fn bases(&self) -> Result<Vec<Base>, Error> {
-        let ids = self.base_names().await?;
+        self.bases_named(self.base_names().await?).await
+    }
+
+    async fn bases_named(&self, ids: Vec<BaseId>) -> Result<Vec<Base>, Error> {
         let base = |id: BaseId| async move {
-            let Some(manifest) = self.store.find_json(&name::manifest(&id)).await? else { return Ok(None) };
+            let manifest = self.find_record(&name::manifest(&id)).await?;
             let verified = self.verification(&id).await?;
-            Ok::<_, Error>(Some(Base { id, manifest, verified }))
+            // Regent deletes the verification before the manifest, and incremental backups before their parents.
+            if manifest.is_none() && verified.is_some() {
+                self.note_missing(&name::manifest(&id));
+            }
+            Ok::<_, Error>(manifest.map(|manifest| Base { id, manifest, verified }))
         };
         let bases: Vec<Option<Base>> = stream::iter(ids).map(base).buffer_unordered(MANY).try_collect().await?;
-        Ok(restorable(&bases.into_iter().flatten().collect::<Vec<_>>()))
+        let bases: Vec<Base> = bases.into_iter().flatten().collect();
+        for parent in bases.iter().filter_map(|base| base.manifest.parent.as_ref()) {
+            if bases.iter().all(|base| base.id != *parent) {
+                self.note_missing(&name::manifest(parent));
+            }
+        }
+        Ok(restorable(&bases))
+    }
+
+    fn note_missing(&self, object: &str) {
+        if !self.has_noted(object) {
+            self.note(Damage::new(object, MISSING));
+        }
     }
 
     /// The record of a base backup's verification, if it has one.
@@ -127,31 +133,47 @@ impl Place {
     ///
     /// The repository cannot be read.
     pub async fn verification(&self, base: &BaseId) -> Result<Option<Verified>, Error> {
-        self.store.find_json(&name::verified(base)).await
+        self.find_record(&name::verified(base)).await
     }
 
     /// What the log makes of these bases.
     async fn catalogue_of(&self, bases: Vec<Base>) -> Result<Catalogue, Error> {
-        let began = self.epochs().await?;
-        let mut pieces = BTreeMap::new();
-        for reign in self.reigns().await? {
-            pieces.insert(reign, self.pieces(reign).await?);
+        let (mut pieces, listed) = (BTreeMap::new(), self.sources().await?);
+        for (reign, sources) in listed {
+            let blocks = crate::summary::blocks(&[(reign, sources)], Vec::new());
+            let blocks = blocks.into_iter().map(|block| (reign, block.sources)).collect();
+            pieces.insert(reign, self.headers(blocks).try_concat().await?);
         }
-        Ok(Catalogue::new(bases, pieces, began))
+        Ok(Catalogue::new(bases, pieces, self.epochs().await?).with_damage(self.noted()))
+    }
+
+    /// The epochs that have a record, in order.
+    pub(crate) async fn recorded_epochs(&self) -> Result<Vec<Reign>, Error> {
+        let names = self.store.list(name::EPOCHS, None).await?;
+        Ok(names.iter().filter_map(|(name, _)| name.strip_suffix(".json")?.parse().ok()).collect())
     }
 
     /// Where each epoch began.
     pub(crate) async fn epochs(&self) -> Result<BTreeMap<Reign, Began>, Error> {
-        let names = self.store.list(name::EPOCHS, None).await?;
-        let read =
-            |(name, _): (String, u64)| async move { self.store.get_json::<Began>(&format!("{}/{name}", name::EPOCHS)).await };
-        let began: Vec<Began> = stream::iter(names).map(read).buffer_unordered(MANY).try_collect().await?;
-        Ok(began.into_iter().map(|began| (began.reign, began)).collect())
+        let (recorded, archived) = tokio::try_join!(self.recorded_epochs(), self.reigns())?;
+        let mut reigns: BTreeSet<Reign> = recorded.into_iter().chain(archived).collect();
+        reigns.retain(|reign| self.last.is_none_or(|(last, _)| *reign <= last));
+        let began: Vec<_> = stream::iter(reigns).map(|reign| self.epoch(reign)).buffer_unordered(MANY).try_collect().await?;
+        Ok(began.into_iter().flatten().map(|began| (began.reign, began)).collect())
+    }
+
+    async fn epoch(&self, reign: Reign) -> Result<Option<Began>, Error> {
+        if let Some(began) = self.find_record(&name::epoch(reign)).await? {
+            return Ok(Some(began));
+        }
+        let Some((_, envelope)) = self.tolerate(self.first_line(reign, 1).await)? else { return Ok(None) };
+        self.note_missing(&name::epoch(reign));
+        Ok(envelope.began)
     }
 
     /// Writes down where an epoch begins, before its first piece.
     pub(crate) async fn begin_epoch(&self, began: &Began) -> Result<(), Error> {
-        self.store.put_json(&name::epoch(began.reign), began).await
+        self.store.put_record(&name::epoch(began.reign), began).await
     }
 }
 

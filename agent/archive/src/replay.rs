@@ -20,8 +20,8 @@ use crate::place::Log;
 const SEGMENT_SIZE_AT: u64 = 32;
 /// Segments have 1 MiB to 1 GiB.
 const SEGMENT_SIZES: std::ops::RangeInclusive<u64> = 1 << 20..=1 << 30;
-/// The cluster's identity, and MySQL's of one server.
-const OWNERS: [&str; 2] = [".regent-cluster", "auto.cnf"];
+/// The cluster's identity and its predecessor's, and MySQL's of one server.
+const OWNERS: [&str; 3] = [".regent-cluster", ".regent-predecessor", "auto.cnf"];
 /// Base name of the relay logs.
 const RELAY_LOG: &str = "relay";
 

@@ -20,6 +20,9 @@ use crate::paged::chain::Chains;
 /// What died this long ago is not finished by anybody.
 const UNFINISHED: SignedDuration = SignedDuration::from_hours(48);
 
+/// A longer time without any archived piece does not age the backups. A running archiver stores one at least every hour.
+pub(crate) const PAUSE: SignedDuration = SignedDuration::from_hours(36);
+
 /// How long backups are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -50,6 +53,8 @@ pub struct Spans {
     now: Timestamp,
     /// Of the days.
     begin: Timestamp,
+    /// No rule reaches further back, if backups were taken all the time.
+    horizon: Timestamp,
     /// Each life keeps its newest base of each of these: nobody knows any more which of two was taken back.
     weeks: BTreeSet<Span>,
     months: BTreeSet<Span>,
@@ -71,13 +76,27 @@ impl Keep {
         self.spans(catalogue.bases(), now).expired(catalogue, names, true)
     }
 
+    /// The beginning of the point-in-time recovery window.
+    #[must_use]
+    pub fn window_start(&self, now: Timestamp) -> Timestamp {
+        days_before(now, self.days.into())
+    }
+
+    /// The time by which backups age: `now`, less the pauses within the window. The window then covers days of operation.
+    pub(crate) fn clock(&self, pauses: &[crate::Span], now: Timestamp) -> Timestamp {
+        pauses.iter().rfold(now, |now, pause| match pause.to > self.window_start(now) {
+            true => now.checked_sub(pause.to.duration_since(pause.from)).unwrap_or(Timestamp::MIN),
+            false => now,
+        })
+    }
+
     /// What is kept of a cluster that has, or had, these bases in all its lives.
     #[must_use]
     pub fn spans<'a>(&self, bases: impl IntoIterator<Item = &'a Base>, now: Timestamp) -> Spans {
-        let days = SignedDuration::from_hours(24 * i64::from(self.days));
-        let begin = now.checked_sub(days).unwrap_or(Timestamp::MIN);
+        let longest = [(self.days, 1), (self.weeks, 7), (self.months, 31)].map(|(count, days)| (i64::from(count) + 1) * days);
+        let (begin, horizon) = (self.window_start(now), days_before(now, longest.into_iter().fold(0, i64::max)));
         let (weeks, months) = bases.into_iter().map(|base| (week(base), month(base))).unzip();
-        Spans { now, begin, weeks: newest(weeks, self.weeks), months: newest(months, self.months) }
+        Spans { now, begin, horizon, weeks: newest(weeks, self.weeks), months: newest(months, self.months) }
     }
 }
 
@@ -88,6 +107,25 @@ impl Spans {
     /// ended it, nothing is kept for ever.
     #[must_use]
     pub fn expired(&self, catalogue: &Catalogue, names: &[BaseId], goes_on: bool) -> Expired {
+        // Damage may be repaired, or may not. Only what is superfluous in both cases expires.
+        let mut expired = self.by_rules(catalogue, names, goes_on);
+        if !catalogue.unusable.is_empty() {
+            let repaired = self.by_rules(&catalogue.repaired(), names, goes_on);
+            expired.bases.retain(|base| repaired.bases.contains(base));
+            expired.log_before = expired.log_before.min(repaired.log_before);
+        }
+        let is_listed = |id: &BaseId| catalogue.bases().iter().any(|base| base.id == *id);
+        for (unlisted, taken) in catalogue.unlisted().filter(|(_, taken)| *taken >= self.horizon) {
+            // It and its incremental backups only look like uploads that died.
+            expired.bases.retain(|id| *id < unlisted || is_listed(id));
+            if !catalogue.bases().iter().any(|base| catalogue.is_good(base) && base.manifest.at <= self.begin.max(taken)) {
+                expired.log_before = None;
+            }
+        }
+        expired
+    }
+
+    fn by_rules(&self, catalogue: &Catalogue, names: &[BaseId], goes_on: bool) -> Expired {
         let bases = catalogue.bases();
         let good = |base: &&Base| catalogue.is_good(base);
         let newest = |is_kept: &dyn Fn(&&Base) -> bool| bases.iter().rfind(is_kept).map(|base| &base.id);
@@ -106,7 +144,8 @@ impl Spans {
         }
         // A full backup keeps no others with it.
         let full_first = |is_in: &dyn Fn(&&Base) -> bool| {
-            newest(&|base| is_in(base) && base.manifest.parent.is_none()).or_else(|| newest(is_in))
+            let is_usable = |base: &&Base| is_in(base) && !catalogue.unusable.contains_key(&base.id);
+            newest(&|base| is_usable(base) && base.manifest.parent.is_none()).or_else(|| newest(&is_usable))
         };
         kept.extend(self.weeks.iter().filter_map(|own| full_first(&|base| week(base) == *own)));
         kept.extend(self.months.iter().filter_map(|own| full_first(&|base| month(base) == *own)));
@@ -121,6 +160,10 @@ impl Spans {
         let log_before = if reaches { needed } else { Some((Reign { generation: u64::MAX, epoch: Epoch(u64::MAX) }, 0)) };
         Expired { bases: gone.chain(died).collect(), log_before }
     }
+}
+
+fn days_before(time: Timestamp, days: i64) -> Timestamp {
+    time.checked_sub(SignedDuration::from_hours(24 * days)).unwrap_or(Timestamp::MIN)
 }
 
 fn date(base: &Base) -> jiff::civil::Date {

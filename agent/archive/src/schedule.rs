@@ -64,6 +64,12 @@ impl Schedule {
         self.times.after(last.to_zoned(self.zone.clone())).next().map(|next| next.timestamp())
     }
 
+    /// When the run that follows `last` counts as missed.
+    #[must_use]
+    pub fn overdue_at(&self, last: Timestamp) -> Option<Timestamp> {
+        self.next(last)?.checked_add(MAKING).ok()
+    }
+
     /// How many times there were behind `from` up to `now` (1000 at most), and after how many of them one of `bases` was made before the
     /// next one came. The last one does not count while its base may be in the making.
     #[must_use]

@@ -9,9 +9,10 @@
 //! server's WAL or binlog. If the server removes it, the archive has a gap, and is usable again only from the next base backup.
 
 mod begin;
+mod foreign;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,9 +21,11 @@ use regent_core::Epoch;
 use regent_core::position::Position;
 
 use crate::error::Error;
-use crate::layout::{Extent, Piece, Reign};
+use crate::fork::Promotion;
+use crate::layout::{Began, Extent, Piece, Reign};
+use crate::place::envelope::Envelope;
 use crate::place::{Place, blocking};
-use crate::tail::{Failed, Tail};
+use crate::tail::{Failed, Fresh, Tail};
 use crate::write_times::{self, Sampler};
 
 /// Bytes of one piece, before they are compressed.
@@ -45,6 +48,18 @@ pub struct Serving {
     pub asked: Timestamp,
     /// Who was appointed in which epoch, as far as it is known.
     pub appointed: BTreeMap<Epoch, String>,
+    /// The cluster's promotions, as far as its Raft state remembers them.
+    pub promotions: Vec<Promotion>,
+    /// The last epoch that began with a known or accepted loss of writes.
+    pub last_loss: Option<Epoch>,
+    /// The end of the archive, as this member last knew it.
+    pub archived: Option<Timestamp>,
+}
+
+impl Serving {
+    fn promotion(&self, reign: Reign) -> Option<Promotion> {
+        self.promotions.iter().copied().find(|promotion| promotion.reign == reign)
+    }
 }
 
 /// What a round has done.
@@ -89,6 +104,11 @@ struct Run {
     waits: Option<(Piece, Bytes)>,
     /// Stored, and in no index.
     loose: Vec<Piece>,
+    began: Option<Began>,
+    /// What the previous piece reaches.
+    reached: Option<Position>,
+    /// This process stored the previous piece, so no earlier process can have stored the next.
+    has_stored: bool,
 }
 
 // === impl Shipper ===
@@ -115,12 +135,17 @@ impl Shipper {
         let mut overtaken = false;
         loop {
             if let Some((piece, object)) = &run.waits {
-                let put = self.place.put_piece(piece, object.clone()).await;
-                if matches!(put, Err(Error::Taken { .. })) && !overtaken && self.is_predecessors(piece).await? {
-                    // It had begun to store this when it died: what it has stored counts.
-                    overtaken = true;
-                    run = self.begin(serving).await?;
-                    continue;
+                let mut put = self.place.put_piece(piece, object.clone()).await;
+                if let Err(Error::Taken { name, .. }) = &put {
+                    let theirs = self.place.find_header(piece.reign, piece.number).await?;
+                    if theirs.is_some_and(|theirs| run.has_stored || !begin::may_be_retry(piece, &theirs)) {
+                        put =
+                            Err(foreign::forked(serving, run.last_stored(), format!("another copy of the cluster wrote {name}")));
+                    } else if !std::mem::replace(&mut overtaken, true) {
+                        // The previous archiver had begun to store this when it died: what it has stored counts.
+                        run = self.begin(serving).await?;
+                        continue;
+                    }
                 }
                 if let Err(error) = put {
                     self.run = Some(run);
@@ -130,28 +155,12 @@ impl Shipper {
                 shipped.pieces += 1;
                 self.gap |= piece.after.is_some();
                 run.complete = piece.complete;
-                run.next = piece.number + 1;
+                (run.next, run.has_stored) = (piece.number + 1, true);
                 run.loose.extend(run.waits.take().map(|(piece, _)| piece));
                 self.index(&mut run).await;
             }
             let (held, data) = (serving.held.clone(), self.data.clone());
-            let read = blocking(move || {
-                let mut run = run;
-                match run.tail.read(&held, SIZE) {
-                    Ok(fresh) => Ok((run, fresh)),
-                    Err(Failed::Other(error)) => Err(error),
-                    Err(Failed::Gone(what)) => {
-                        tracing::warn!(
-                            what,
-                            "The server removed WAL or binlog before it was archived: a new base backup is needed"
-                        );
-                        let begins = Tail::begin(&data, None, &held).map_err(unreadable)?;
-                        (run.tail, run.after) = (begins.tail, begins.after);
-                        let fresh = run.tail.read(&held, SIZE).map_err(unreadable)?;
-                        Ok((run, fresh))
-                    }
-                }
-            });
+            let read = blocking(move || run.read(&data, &held).map(|fresh| (run, fresh)));
             let fresh;
             // After an error the next round begins where the store ends.
             (run, fresh) = read.await?;
@@ -162,23 +171,9 @@ impl Shipper {
                 self.run = Some(run);
                 return Ok(shipped);
             }
-            run.last = fresh.extents.iter().rfind(|extent| !extent.file.ends_with(".history")).cloned().or(run.last);
-            let idle = run.last.iter().map(|last| Extent { file: last.file.clone(), offset: last.offset + last.bytes, bytes: 0 });
-            let piece = Piece {
-                reign: run.reign,
-                number: run.next,
-                extents: if fresh.extents.is_empty() { idle.collect() } else { fresh.extents },
-                reaches: fresh.reaches,
-                // Of a part of what is new, nothing more can be said than before.
-                complete: if fresh.more { run.complete } else { serving.asked.max(run.complete) },
-                behind_s: u32::try_from(since(serving.asked, run.complete).as_secs()).unwrap_or(u32::MAX),
-                after: run.after.take(),
-                ended: fresh.ended,
-                last: fresh.last,
-                stored: 0,
-            };
-            let bytes = with_write_times(fresh.bytes, sampler.clone(), piece.extents.clone()).await?;
-            run.waits = Some(self.place.seal_piece(piece, bytes).await?);
+            let (piece, envelope, bytes) = run.next_piece(fresh, serving.asked);
+            let bytes = with_write_times(bytes, sampler.clone(), piece.extents.clone()).await?;
+            run.waits = Some(self.place.seal_piece(piece, envelope, bytes).await?);
         }
     }
 
@@ -230,6 +225,58 @@ fn since(then: Timestamp, now: Timestamp) -> Duration {
 
 impl Run {
     fn new(reign: Reign, next: u64, tail: Tail, after: Option<Position>, complete: Timestamp) -> Self {
-        Self { reign, next, tail, after, last: None, complete, waits: None, loose: Vec::new() }
+        Self {
+            reign,
+            next,
+            tail,
+            after,
+            last: None,
+            complete,
+            waits: None,
+            loose: Vec::new(),
+            began: None,
+            reached: None,
+            has_stored: false,
+        }
+    }
+
+    fn last_stored(&self) -> Option<(Reign, u64)> {
+        if self.next > 1 { Some((self.reign, self.next - 1)) } else { self.began.as_ref()?.follows }
+    }
+
+    /// Blocks.
+    fn read(&mut self, data: &Path, held: &Position) -> Result<Fresh, Error> {
+        match self.tail.read(held, SIZE) {
+            Err(Failed::Gone(what)) => {
+                tracing::warn!(what, "The server removed WAL or binlog before it was archived: a new base backup is needed");
+                let begins = Tail::begin(data, None, held).map_err(unreadable)?;
+                (self.tail, self.after) = (begins.tail, begins.after);
+                self.tail.read(held, SIZE).map_err(unreadable)
+            }
+            fresh => fresh.map_err(unreadable),
+        }
+    }
+
+    fn next_piece(&mut self, fresh: Fresh, asked: Timestamp) -> (Piece, Envelope, Vec<u8>) {
+        let last = fresh.extents.iter().rfind(|extent| !extent.file.ends_with(".history")).cloned();
+        self.last = last.or_else(|| self.last.take());
+        let idle = self.last.iter().map(|last| Extent { file: last.file.clone(), offset: last.offset + last.bytes, bytes: 0 });
+        let piece = Piece {
+            reign: self.reign,
+            number: self.next,
+            extents: if fresh.extents.is_empty() { idle.collect() } else { fresh.extents },
+            starts: self.reached.replace(fresh.reaches.clone()).filter(|_| self.after.is_none()).map(Box::new),
+            reaches: fresh.reaches,
+            // Of a part of what is new, nothing more can be said than before.
+            complete: if fresh.more { self.complete } else { asked.max(self.complete) },
+            behind_s: u32::try_from(since(asked, self.complete).as_secs()).unwrap_or(u32::MAX),
+            after: self.after.take(),
+            ended: fresh.ended,
+            last: fresh.last,
+            stored: 0,
+            standalone: fresh.standalone,
+        };
+        let began = self.began.clone().filter(|_| self.next == 1);
+        (piece, Envelope { body: None, file_header: hex::encode(fresh.file_header), began }, fresh.bytes)
     }
 }

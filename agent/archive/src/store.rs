@@ -32,6 +32,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::checksum;
 use crate::error::Error;
 use crate::layout::BaseId;
 use crate::limits::Limits;
@@ -135,7 +136,8 @@ impl Store {
     }
 
     /// The public keys that new objects are encrypted to.
-    pub(crate) fn recipients(&self) -> BTreeSet<String> {
+    #[must_use]
+    pub fn recipients(&self) -> BTreeSet<String> {
         self.key().map(|key| key.public_keys.clone()).unwrap_or_default()
     }
 
@@ -155,6 +157,12 @@ impl Store {
     #[must_use]
     pub fn url(&self) -> &str {
         &self.url
+    }
+
+    /// Whether this is a `file://` repository. Its requests are free, and it may have no clock of its own.
+    #[must_use]
+    pub fn is_directory(&self) -> bool {
+        local_path(&self.url).is_some()
     }
 
     /// Whether this is a directory in which any local user can reach the backups of `cluster`. Blocks.
@@ -245,6 +253,21 @@ impl Store {
         self.put(name, text).await
     }
 
+    /// Like [`Store::put_json`], with a checksum.
+    pub(crate) async fn put_record<T: Serialize + Sync>(&self, name: &str, value: &T) -> Result<(), Error> {
+        let text = serde_json::to_vec_pretty(value).map_err(|error| Error::damaged(name, error))?;
+        self.put(name, checksum::stamp(&text)).await
+    }
+
+    /// Also true for an object that cannot be read.
+    pub(crate) async fn exists(&self, name: &str) -> Result<bool, Error> {
+        match self.get_start(name, 1).await {
+            Ok(_) | Err(Error::Damaged { .. }) => Ok(true),
+            Err(Error::Missing { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// The whole object.
     pub(crate) async fn get(&self, name: &str) -> Result<Bytes, Error> {
         self.get_some(name, None).await
@@ -266,16 +289,7 @@ impl Store {
 
     pub(crate) async fn get_json<T: DeserializeOwned>(&self, name: &str) -> Result<T, Error> {
         let bytes = self.get(name).await?;
-        serde_json::from_slice(&bytes).map_err(|error| Error::damaged(name, error))
-    }
-
-    /// `None` where there is no such object.
-    pub(crate) async fn find_json<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Error> {
-        match self.get_json(name).await {
-            Ok(found) => Ok(Some(found)),
-            Err(Error::Missing { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
+        checksum::parse(&bytes).map_err(|error| Error::damaged(name, error))
     }
 
     /// All objects below `prefix` whose names sort behind `behind`, with their sizes: names from `prefix` on, sorted.
@@ -295,6 +309,8 @@ impl Store {
             Some(parts.join("/"))
         };
         let mut names: Vec<(String, u64)> = found.iter().filter_map(|(path, size)| Some((relative(path)?, *size))).collect();
+        // Some servers ignore the offset.
+        names.retain(|(name, _)| Some(name.as_str()) > behind);
         names.sort_unstable();
         Ok(names)
     }
@@ -352,6 +368,7 @@ impl Store {
             self.counted.one(kind);
             let failed = match timeout(self.deadline, request()).await {
                 Ok(Ok(done)) => return Ok(done),
+                Ok(Err(error)) if matches!(kind, Kind::Get) => diagnosis::explain_read(&self.url, what, &error),
                 Ok(Err(error)) => diagnosis::explain(&self.url, what, &error),
                 Err(_) => Error::Away { store: self.url.clone(), why: format!("no answer within {} s", self.deadline.as_secs()) },
             };

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::layout::{Piece, Reign};
 use crate::lineage::has;
+use crate::retention::PAUSE;
 
 /// The size of a block, in indexes or in pieces without an index.
 const INDEXES: usize = 8;
@@ -62,6 +63,10 @@ pub(crate) fn index_sources(indexes: &[(u64, u64, u64)]) -> Vec<Source> {
     let mut sources: Vec<Source> = Vec::new();
     for &(first, to, bytes) in indexes {
         let known = sources.last().map_or(0, |source| source.to);
+        if known > 0 && first > known + 1 {
+            // An index was deleted. Reading it fails, and its pieces are then read one by one.
+            sources.push(Source { from: known + 1, to: first - 1, index: Some(known + 1), bytes: 0 });
+        }
         if to > known {
             sources.push(Source { from: first.max(known + 1), to, index: Some(first), bytes });
         }
@@ -115,11 +120,19 @@ impl Block {
         self.ended = cover(pieces.iter().flat_map(|piece| cover(piece.ended.clone())).collect());
     }
 
+    /// False if a header could not be read. It may be readable again later, so such a block is not stored.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.pieces() as u64 == self.sources.iter().map(|source| source.to + 1 - source.from).sum::<u64>()
+    }
+
+    fn pieces(&self) -> usize {
+        self.kept.len() + self.omitted.values().map(|omitted| omitted.pieces).sum::<usize>()
+    }
+
     /// Whether these are the pieces that it summarizes.
     pub(crate) fn matches(&self, pieces: &[Piece]) -> bool {
         let is_there = |kept: &Piece| find(pieces, kept.number).is_some_and(|piece| piece.complete == kept.complete);
-        pieces.len() == self.kept.len() + self.omitted.values().map(|omitted| omitted.pieces).sum::<usize>()
-            && self.kept.iter().all(is_there)
+        pieces.len() == self.pieces() && self.kept.iter().all(is_there)
     }
 
     pub(crate) fn overlaps(&self, numbers: &RangeInclusive<u64>) -> bool {
@@ -158,7 +171,7 @@ fn find(pieces: &[Piece], number: u64) -> Option<&Piece> {
 /// Whether `next` merely continues `piece`. Otherwise both are kept.
 fn is_steady(piece: &Piece, next: &Piece) -> bool {
     let clock_advances = match (piece.behind_s, next.behind_s) {
-        (0, 0) => piece.complete <= next.complete,
+        (0, 0) => piece.complete <= next.complete && next.complete.duration_since(piece.complete) <= PAUSE,
         // A clock that was set back can take months to catch up.
         (before, now) => piece.complete == next.complete && (1..=before).contains(&now),
     };

@@ -29,6 +29,10 @@ pub(crate) struct Fresh {
     pub(crate) ended: Vec<(u32, u32)>,
     /// See [`crate::Piece::last`].
     pub(crate) last: Option<(String, Timestamp)>,
+    /// See [`crate::Piece::standalone`].
+    pub(crate) standalone: bool,
+    /// The header events of the binlog file that these bytes continue, if they are standalone.
+    pub(crate) file_header: Vec<u8>,
     /// The buffer was full: there is more.
     pub(crate) more: bool,
 }

@@ -49,6 +49,8 @@ fn piece(number: u64) -> Piece {
         ended: Vec::new(),
         last: Some((format!("3e11fa47-71ca-11e1-9e33-c80aa9429563:{}", 1_000_000 + number * 100), at(number))),
         stored: 20_000,
+        standalone: false,
+        starts: None,
     }
 }
 

@@ -118,7 +118,14 @@ impl World {
         if follows.is_none() && self.after.is_none() {
             self.gap();
         }
-        let began = Began { reign, position: self.position(self.written), at: at(self.now), member: "m1".to_owned(), follows };
+        let began = Began {
+            reign,
+            position: self.position(self.written),
+            at: at(self.now),
+            member: "m1".to_owned(),
+            follows,
+            promoted_ms: None,
+        };
         self.began.insert(reign, began);
     }
 
@@ -146,6 +153,8 @@ impl World {
             ended: Vec::new(),
             last: None,
             stored: 10,
+            standalone: false,
+            starts: None,
         });
         for base in 0..self.bases.len() {
             // Until as much is written instead, nobody can tell.

@@ -53,6 +53,22 @@ pub struct BackupStatus {
     /// Whether the repository is a directory that every user of this host can read.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub world_readable: bool,
+    /// The member whose archiver wrote this. Empty from earlier releases.
+    pub member: String,
+    /// The ID of the backup history that it writes to.
+    pub history: String,
+    /// `backup.interval_s`. The archiver reports this often.
+    pub interval_s: u64,
+    /// When the next scheduled base backup counts as missed.
+    pub base_due_ms: Option<u64>,
+    /// When the newest base backup counts as unverified for too long.
+    pub verification_due_ms: Option<u64>,
+    /// The finished logical dumps, in the order of `bases`.
+    pub dumps: Vec<BaseStatus>,
+    /// When the last scrub ended.
+    pub scrub_ms: Option<u64>,
+    /// The number of damaged objects, or runs of objects, that no operator has acknowledged.
+    pub damaged: u64,
 }
 
 /// The outcome of a restore drill, or of a restore that failed. The backup repository stores it in this form.
@@ -105,10 +121,10 @@ impl Requests {
 // === impl BackupStatus ===
 
 impl BackupStatus {
-    /// The newest base of the data that the cluster has.
+    /// The newest usable base of the data that the cluster has.
     #[must_use]
     pub fn newest(&self) -> Option<&BaseStatus> {
-        self.bases.iter().rfind(|base| base.founding.is_empty())
+        self.bases.iter().rfind(|base| base.is_usable())
     }
 }
 
@@ -209,6 +225,28 @@ pub struct BaseStatus {
     pub founding: String,
     /// What the server said of its version that it was made of; empty: an older agent does not tell.
     pub version: String,
+    /// Why no restore can start from it. Empty if one can.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub unusable: String,
+}
+
+impl BaseStatus {
+    /// Whether a restore of the cluster's current data can start from it.
+    #[must_use]
+    pub fn is_usable(&self) -> bool {
+        self.founding.is_empty() && self.unusable.is_empty()
+    }
+}
+
+/// What a restore does differently from the default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// The ID of the base backup to start from.
+    pub backup: Option<String>,
+    /// Disable scheduled events and `pg_cron` jobs in the restored data.
+    pub hold_events: bool,
 }
 
 // === impl UpgradeStep ===

@@ -133,7 +133,11 @@ reasons! {
     BackupKeyInvalid: "The backup encryption key is missing, malformed or wrong.",
         "Give the secret key in `backup.key_file` or `--key`.";
     BackupDamaged: "An object in the backup repository is missing or unreadable.",
-        "Restore to an earlier point, and take a new base backup.";
+        "Put the object back and run `regent repository scrub`, or accept the loss with its `--acknowledge`.";
+    BackupOffline: "An object in the backup repository is in an offline storage class, such as Glacier or Archive.",
+        "Retrieve it with the provider's tools, and exempt recent backups from the lifecycle rule.";
+    BackupForked: "Two copies of the cluster, such as a cloned VM, have written to one backup repository.",
+        "Stop the backups of the copy, then run `regent repository resolve-fork`.";
     BackupIncompatible: "The backup is from another engine or database, or needs other database parameters.",
         "Match the configuration to the backup, or restore into a new cluster.";
     NoBaseBackup: "The repository has no usable base backup for this cluster.",

@@ -63,6 +63,12 @@ pub struct Restore {
     /// The backup history to restore from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub founding: Option<String>,
+    /// The ID of the base backup to start from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
+    /// Disable scheduled events and `pg_cron` jobs in the restored data.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub hold_events: bool,
     /// Only run the checks.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub dry_run: bool,
@@ -102,7 +108,7 @@ pub struct TakeBack {
 
 impl From<RestoreWish> for Restore {
     fn from(to: RestoreWish) -> Self {
-        Self { to, founding: None, dry_run: false }
+        Self { to, founding: None, backup: None, hold_events: false, dry_run: false }
     }
 }
 

@@ -402,6 +402,12 @@ pub(crate) struct Restore {
     /// restore lists the IDs.
     #[arg(long, value_name = "ID", visible_alias = "backup-history")]
     pub(crate) founding: Option<String>,
+    /// Start from this base backup instead of the newest that fits. `regentctl backup list` shows the IDs.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["done", "undo"])]
+    pub(crate) backup: Option<String>,
+    /// Disable all scheduled events and pg_cron jobs in the restored data, and print how to enable each.
+    #[arg(long, conflicts_with_all = ["done", "undo"])]
+    pub(crate) hold_events: bool,
     /// Restore on this member (name or ID). By default Regent selects a healthy replica.
     #[arg(long)]
     pub(crate) member: Option<String>,

@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::tables;
 
-/// An archive process that has told nothing for so long does not run.
+/// An archive process that has told nothing for so long beyond its interval does not run.
 const SILENT: SignedDuration = SignedDuration::from_secs(60);
 
 /// Nobody waits longer for a line below a list.
@@ -27,16 +27,18 @@ pub(crate) async fn run(client: &Client, command: &BackupCommand, output: Output
     match command {
         BackupCommand::List => {
             let status = told(client, &view).await?;
+            let dumps = if status.dumps.is_empty() { String::new() } else { tables::bases(&status.dumps, true) };
+            let tables = tables::bases(&status.bases, false) + &dumps;
             crate::print(
                 output,
-                &json!({ "bases": status.bases, "window": status.window, "restorable_ms": status.restorable_ms }),
-                || format!("{}{}\n{}", tables::bases(&status), window(&status), headline(&status, Timestamp::now())),
+                &json!({ "bases": status.bases, "dumps": status.dumps, "window": status.window, "restorable_ms": status.restorable_ms }),
+                || format!("{tables}{}\n{}", window(&status), headline(&status, Timestamp::now())),
             )
         }
         BackupCommand::Status => {
             let status = told(client, &view).await?;
             crate::print(output, &status, || headline(&status, Timestamp::now()))?;
-            let good = trouble(&status, Timestamp::now()).is_none();
+            let good = trouble(&status, Timestamp::now()).is_none() && status.restorable_ms.is_some();
             good.then_some(()).ok_or_else(|| Failure::Refused("the backups need attention: see above".to_owned()))
         }
         BackupCommand::Now { member } => {
@@ -75,7 +77,7 @@ async fn told(client: &Client, view: &ClusterView) -> Result<BackupStatus, Failu
     let primary = primary.ok_or_else(|| Failure::Refused(format!("no writable primary: {}", view.status)))?;
     // Whoever was asked may be the primary, and its address in the cluster may mean nothing here.
     if let Ok(status) = client.get::<BackupStatus>("/backups").await
-        && status.archives
+        && (status.member == primary.name || status.member.is_empty() && status.archives)
     {
         return Ok(status);
     }
@@ -107,8 +109,21 @@ fn headline(status: &BackupStatus, now: Timestamp) -> String {
         }
         Some(_) => None,
     };
-    let parts =
-        [Some(restorable), base, gaps, drill, Some(tables::bytes(status.stored_bytes)), doing, kept, trouble(status, now)];
+    let scrub = status.scrub_ms.and_then(ago).map(|age| format!("scrubbed {age} ago"));
+    let dump = status.dumps.iter().rfind(|dump| dump.is_usable()).and_then(|dump| ago(dump.at_ms));
+    let dump = dump.map(|age| format!("newest dump {age} ago"));
+    let parts = [
+        Some(restorable),
+        base,
+        gaps,
+        drill,
+        scrub,
+        dump,
+        Some(tables::bytes(status.stored_bytes)),
+        doing,
+        kept,
+        trouble(status, now),
+    ];
     format!("backups: {}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }
 
@@ -116,7 +131,7 @@ fn headline(status: &BackupStatus, now: Timestamp) -> String {
 fn trouble(status: &BackupStatus, now: Timestamp) -> Option<String> {
     let told = Timestamp::from_millisecond(i64::try_from(status.at_ms).unwrap_or(0)).unwrap_or(Timestamp::UNIX_EPOCH);
     let silent = now.duration_since(told);
-    if silent > SILENT {
+    if silent.as_secs().saturating_sub_unsigned(status.interval_s) > SILENT.as_secs() {
         return Some(format!("NO REPORT for {}: `regent archive` is not running on the primary", age(silent)));
     }
     if !status.archives && status.trouble.is_empty() {

@@ -42,7 +42,10 @@ pub(crate) async fn run(client: &Client, wish: &Restore, output: Output) -> Resu
         return crate::print(output, &status, || shown(&status));
     };
     let ends = matches!(to, RestoreWish::Done | RestoreWish::Undo);
-    let request = |dry_run| json!(requests::Restore { to: to.clone(), founding: wish.founding.clone(), dry_run });
+    let request = |dry_run| {
+        let (founding, backup) = (wish.founding.clone(), wish.backup.clone());
+        json!(requests::Restore { to: to.clone(), founding, backup, hold_events: wish.hold_events, dry_run })
+    };
     if !ends {
         let plan = there.change(Method::POST, "/restore", &request(true)).await?;
         if wish.dry_run {

@@ -2,7 +2,7 @@
 
 use comfy_table::presets::NOTHING;
 use comfy_table::{Cell, CellAlignment, Color, ContentArrangement, Table};
-use regent_core::backup::BackupStatus;
+use regent_core::backup::BaseStatus;
 use regent_core::message::{Role, ServerStatus};
 use regent_core::serving::Serving;
 use regent_core::state::{HistoryEntry, Outcome, Phase, SyncMode};
@@ -161,22 +161,25 @@ pub(crate) fn certificates(view: &ClusterView) -> String {
     format!("{table}\n")
 }
 
-/// All backups, oldest first.
-pub(crate) fn bases(status: &BackupStatus) -> String {
-    let mut table = start(&["BACKUP", "TIME", "BY", "SIZE", "STORED", "VERIFIED", "HISTORY"]);
-    for base in &status.bases {
+/// Base backups or dumps, oldest first. Only base backups are verified.
+pub(crate) fn bases(bases: &[BaseStatus], are_dumps: bool) -> String {
+    let [kind, verified, no] = if are_dumps { ["DUMP", "", ""] } else { ["BACKUP", "VERIFIED", "no"] };
+    let mut table = start(&[kind, "TIME", "BY", "SIZE", "STORED", verified, "HISTORY"]);
+    for base in bases {
         let at = i64::try_from(base.at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
         table.add_row([
             Cell::new(&base.id),
-            Cell::new(at.map_or_else(String::new, |at| at.round(jiff::Unit::Second).unwrap_or(at).to_string())),
+            // Not rounded: without the archive, a backup can be restored only to exactly this time.
+            Cell::new(at.map_or_else(String::new, |at| format!("{at:.3}"))),
             Cell::new(&base.member),
             number(bytes(base.bytes)),
             number(bytes(base.stored)),
-            Cell::new(if base.verified { "yes" } else { "no" }),
+            Cell::new(if base.verified { "yes" } else { no }),
             Cell::new(&base.founding),
         ]);
     }
-    format!("{table}\n")
+    let unusable = bases.iter().filter(|base| !base.unusable.is_empty());
+    unusable.fold(format!("{table}\n"), |text, base| format!("{text}{} cannot be restored: {}\n", base.id, base.unusable))
 }
 
 /// How replicas stand against the primary.

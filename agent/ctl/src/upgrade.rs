@@ -24,7 +24,7 @@ pub(crate) async fn run(client: &Client, wish: &Upgrade, output: Output) -> Resu
     };
     let there = client.to(&[&by.api_address]);
     let to = RestoreWish::Upgrade(if wish.rehearse { UpgradeStep::Rehearse } else { UpgradeStep::Begin });
-    let request = |dry_run| json!(Restore { to: to.clone(), founding: None, dry_run });
+    let request = |dry_run| json!(Restore { dry_run, ..to.clone().into() });
     let plan = there.change(Method::POST, "/restore", &request(true)).await?;
     if wish.dry_run {
         return crate::print(output, &plan, || words(&plan));

@@ -10,14 +10,17 @@ mod disposals;
 mod drill_schedule;
 mod drills;
 mod host_monitor;
-mod inventory;
+pub(crate) mod inventory;
+mod periodic;
+pub(crate) mod primary;
+mod problems;
 mod process;
 mod restores;
 mod retention;
+mod scan;
 mod shutdown;
 mod status;
 
-use std::collections::BTreeMap;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -25,21 +28,21 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context as _;
 use base_backups::BaseBackups;
 pub use base_backups::terminate;
-use host_monitor::HostMonitor;
 use jiff::{SignedDuration, Timestamp};
+use primary::PrimaryTasks;
 pub use process::ArchiverProcess;
-use regent_archive::{Agent, Founding, JournalArchive, Place, Reign, Schedule, Serving, Shipper, Store, founding_id};
+use regent_archive::{Agent, JournalArchive, Place, Store, fork};
 use regent_core::backup::Drill;
 use regent_core::message::Role;
 use regent_core::state::Phase;
 use regent_core::view::{ClusterView, MemberView};
-use regent_core::{EngineKind, Epoch, Reason};
+use regent_core::{EngineKind, Position, Reason};
 use regent_node::config::source::Source;
 use regent_node::config::{Backup, Config};
 use regent_node::logs::LogFormat;
+use regent_node::state::{backup_history, backup_status};
 use regent_node::{clock, logs, pod};
 use regent_sys::fs::{self, OpenOptions};
-use retention::{Retention, RetentionScope};
 use rustix::fs::{FlockOperation, flock};
 use status::Status;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -83,8 +86,8 @@ struct Archive {
     store: Store,
     agent: Agent,
     serves: Option<PrimaryTasks>,
-    /// Whose data the cluster has ([`ClusterView::life`]).
-    life: Option<u64>,
+    /// The backup history of the last round. A restore or a fork changes it.
+    last_history: Option<String>,
     /// The agent's last answer. The final upload may come after the agent has exited.
     last_view: Option<ClusterView>,
     source: Source,
@@ -92,14 +95,6 @@ struct Archive {
     followed: Option<Instant>,
     maker: BaseBackups,
     status: Status,
-}
-
-/// What is done while this member is primary.
-struct PrimaryTasks {
-    founding: String,
-    shipper: Shipper,
-    keeper: Retention,
-    host: Option<HostMonitor>,
 }
 
 /// The signals that end this process in order.
@@ -226,9 +221,9 @@ impl Archive {
             _alone: alone(config.exchange()).await?,
             agent: Agent::new(config.listen.host, config.listen.api)?,
             maker: BaseBackups::new(source, &backup, &config, &store),
-            status: Status::new(config.exchange(), (&data, log), &store),
+            status: Status::new(config.exchange(), (&data, log), &store).of_member(&config.member.name, backup.interval_s),
             serves: None,
-            life: None,
+            last_history: None,
             last_view: None,
             source: source.clone(),
             followed: None,
@@ -279,12 +274,13 @@ impl Archive {
     async fn rest(&mut self, next: Instant) {
         // With a long `interval_s`, neither the first contact with the agent nor a failed final upload may wait for it.
         let (has_tail, has_view) = (self.final_position().is_some(), self.last_view.is_some());
-        let retry = if has_view { has_tail.then_some(TAIL_RETRY) } else { Some(AGENT_RETRY) };
+        let is_urgent = has_tail || self.serves.as_ref().is_some_and(PrimaryTasks::suspects_fork);
+        let retry = if has_view { is_urgent.then_some(TAIL_RETRY) } else { Some(AGENT_RETRY) };
         let next = retry.map_or(next, |pause| next.min(Instant::now() + pause));
         loop {
             let news = async {
-                match &mut self.serves {
-                    Some(serves) => serves.keeper.comes().await,
+                match self.serves.as_mut().and_then(|serves| serves.keeper.as_mut()) {
+                    Some(keeper) => keeper.comes().await,
                     None => std::future::pending().await,
                 }
             };
@@ -307,18 +303,20 @@ impl Archive {
         if view.cluster_id.is_empty() {
             return Ok(());
         }
-        if self.life.replace(view.life).is_some_and(|before| before != view.life) {
+        let history = self.history(&view);
+        if self.last_history.replace(history.clone()).is_some_and(|before| before != history) {
             self.status.begins_anew();
             self.maker.begins_anew();
             self.serves = None;
         }
+        self.status.writes_to(history);
         let me = view.named(&self.config.member.name);
         // Without a lease another server may acknowledge writes by now: nothing can be said of what is complete.
         if me.is_some_and(|me| view.primary == Some(me.id) && me.role == Role::Primary && !me.writable) {
             return Ok(());
         }
-        let serving = me.and_then(|me| serving(&view, me, asked));
-        self.reap_drill(&view).await;
+        let serving = me.and_then(|me| held(&view, me, asked)).map(|(held, at)| self.serving(&view, view.epoch, held, at));
+        self.record_unreported(&view).await;
         if !view.stopped {
             self.maker.tend(&view, me.map(|me| me.id), &mut self.status).await;
         }
@@ -328,10 +326,13 @@ impl Archive {
             self.follow(&view).await;
             return Ok(());
         };
-        if let Some(host) = self.serves.as_mut().and_then(|serves| serves.host.as_mut()) {
-            self.status.host_trouble(host.check(&view).await);
+        if let Some(tasks) = &mut self.serves {
+            self.status.host_trouble(tasks.host.check(&view).await);
+            if fs::remove_file(self.config.exchange().join(backup_status::RESCAN)).is_ok() {
+                tasks.rescan();
+            }
         }
-        self.upload(&view, &serving, asked).await
+        self.serve(&view, &serving).await
     }
 
     async fn look(&mut self) -> anyhow::Result<ClusterView> {
@@ -342,44 +343,13 @@ impl Archive {
         Ok(view)
     }
 
-    async fn upload(&mut self, view: &ClusterView, serving: &Serving, asked: Timestamp) -> anyhow::Result<()> {
-        self.status.serves();
-        let id = founding_id(&view.cluster_id, view.life);
-        if self.serves.as_ref().is_none_or(|serves| serves.founding != id) {
-            self.serves = Some(self.begin(&view.name, id, asked).await?);
+    /// Records the drills, dumps and scrubs that failed before they could do so themselves, or were killed.
+    async fn record_unreported(&mut self, view: &ClusterView) {
+        let place = Place::open(&self.store, &view.name, &self.history(view));
+        for (task, why) in [self.maker.dumps.reap(), self.maker.scrubs.reap()].into_iter().flatten() {
+            crate::backup::report::record(&place, task, &self.config, Some(&anyhow::Error::msg(why))).await;
         }
-        let Some(PrimaryTasks { shipper, keeper, .. }) = &mut self.serves else { return Ok(()) };
-        let shipped = shipper.round(serving).await?;
-        if shipped.gap {
-            keeper.look_again();
-        }
-        self.status.shipped(&shipped);
-        Ok(())
-    }
-
-    async fn begin(&self, cluster: &str, id: String, now: Timestamp) -> anyhow::Result<PrimaryTasks> {
-        let place = Place::open(&self.store, cluster, &id);
-        place.found(&Founding { cluster: cluster.to_owned(), id: id.clone(), engine: self.config.engine, at: now }).await?;
-        let kept = RetentionScope {
-            store: self.store.clone(),
-            cluster: cluster.to_owned(),
-            founding: id.clone(),
-            keep: self.backup.keep,
-            schedule: Schedule::read(self.backup.at.as_deref(), &self.config.cluster).ok(),
-        };
-        let disposals = disposals::Disposals::new(&self.source, &self.config);
-        Ok(PrimaryTasks {
-            founding: id,
-            shipper: Shipper::new(place, self.data.clone()),
-            keeper: Retention::start(kept, disposals),
-            host: HostMonitor::of(&self.backup),
-        })
-    }
-
-    /// Records a drill that failed before it could do so itself, or was killed.
-    async fn reap_drill(&mut self, view: &ClusterView) {
         let Some(failed) = self.maker.drills.reap() else { return };
-        let place = Place::open(&self.store, &view.name, &founding_id(&view.cluster_id, view.life));
         if place.last_drill().await.ok().flatten().is_none_or(|last| last.at_ms < failed.at_ms) {
             let error = anyhow::anyhow!(failed.error.clone());
             crate::restore::record_failure(&place, Drill { member: self.config.member.name.clone(), ..failed }, &error).await;
@@ -395,25 +365,22 @@ impl Archive {
         let primary =
             view.members.iter().find(|member| Some(member.id) == view.primary && member.name != self.config.member.name);
         let Some(Ok(agent)) = primary.map(|primary| Agent::at(&primary.api_address)) else { return };
-        if let Ok(told) = agent.backups().await {
-            self.status.follow(told);
+        let (Ok(told), own) = (agent.backups().await, self.history(view)) else { return };
+        if told.history != own
+            && fork::is_fork_of(&told.history, fork::root(&own))
+            && let Err(error) = backup_history::enter(self.config.exchange(), &told.history)
+        {
+            tracing::warn!(%error, "Cannot record the primary's new backup history");
         }
+        self.status.follow(told);
     }
 }
 
-/// What there is to store: this member serves, and has said what it holds.
-fn serving(view: &ClusterView, me: &MemberView, asked: Timestamp) -> Option<Serving> {
+/// What this member holds and since when, if it serves.
+fn held(view: &ClusterView, me: &MemberView, asked: Timestamp) -> Option<(Position, Timestamp)> {
     let serves =
         view.primary == Some(me.id) && view.phase == Some(Phase::Serving) && me.role == Role::Primary && me.epoch == view.epoch;
     let held_at = me.held_ms.and_then(clock::instant);
     let asked = held_at.unwrap_or_else(|| asked.checked_sub(ASKED).unwrap_or(asked)).min(asked);
-    let reign = Reign { generation: view.generation, epoch: view.epoch };
-    serves.then_some(())?;
-    Some(Serving { reign, member: me.name.clone(), held: me.held.clone()?, asked, appointed: primaries(view) })
-}
-
-/// The name of each epoch's primary.
-fn primaries(view: &ClusterView) -> BTreeMap<Epoch, String> {
-    let name = |id| view.members.iter().find(|member| member.id == id).map(|member| member.name.clone());
-    view.history.iter().filter_map(|entry| Some((entry.epoch, name(entry.member)?))).collect()
+    Some((me.held.clone().filter(|_| serves)?, asked))
 }

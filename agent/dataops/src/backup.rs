@@ -4,6 +4,8 @@ pub(crate) mod base;
 mod copy_limits;
 mod donor;
 pub(crate) mod heartbeat;
+pub(crate) mod keyring;
+mod logical;
 pub(crate) mod parameters;
 mod remote;
 pub(crate) mod report;
@@ -12,15 +14,18 @@ pub(crate) mod stream;
 
 use anyhow::Context as _;
 use jiff::Timestamp;
-use regent_archive::{Agent, Founding, Place, Store, founding_id};
-use regent_core::Reason;
+use regent_archive::{Agent, Founding, Place, Store, StoreSettings, Task, fork};
+use regent_core::{MemberId, Reason};
 use regent_engine::Donor;
 use regent_node::config::Config;
 use regent_node::config::source::Source;
+use regent_node::state::backup_history;
 use regent_supervisor::cluster_marker;
 
 use crate::command::{StoreArgs, block_on};
-use crate::free_space;
+use crate::restore::history;
+use crate::restore::temporary::Cancelled;
+use crate::{free_space, scratch};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -46,18 +51,54 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     })
 }
 
+/// What a base backup or a dump reads, and where it goes.
+struct Route {
+    store: Store,
+    history: String,
+    place: Place,
+    donor: Donor,
+    me: MemberId,
+}
+
 async fn backup(args: &Args, config: &Config) -> anyhow::Result<()> {
+    let Route { store, history, place, donor, me } = route(&args.store.settings(config)?, config).await?;
+    scratch::check_unused(config, scratch::BASE)?;
+    let made = base::make(config, me, &donor, &place).await;
+    report::leave(config.exchange(), &store);
+    let current = history::current(config).await.filter(|current| *current != history);
+    if let (Ok(base), Some(fork)) = (&made, current.filter(|current| fork::root(current) == fork::root(&history))) {
+        place.delete_base(base).await?;
+        anyhow::bail!(Reason::BackupForked.tag(format!("the cluster moved to the backup history {fork} meanwhile: try again")));
+    }
+    report::record(&place, Task::Backup, config, made.as_ref().err()).await;
+    made.map(drop)
+}
+
+/// `regent dump create`.
+pub(crate) async fn dump(source: &Source) -> anyhow::Result<()> {
+    let config = &source.load_for_backups()?;
+    let backup = config.backup.as_ref().with_context(|| Reason::ConfigInvalid.tag("a dump needs the `backup` section"))?;
+    let Route { place, donor, me, .. } = route(&backup.settings(), config).await?;
+    scratch::check_unused(config, scratch::BASE)?;
+    let made = logical::make(config, me, &donor, &place).await;
+    if !made.as_ref().is_err_and(anyhow::Error::is::<Cancelled>) {
+        report::record(&place, Task::Dump, config, made.as_ref().err()).await;
+    }
+    made
+}
+
+async fn route(settings: &StoreSettings, config: &Config) -> anyhow::Result<Route> {
     if let Some(why) = config.base_backup_refusal().filter(|_| config.witness) {
         anyhow::bail!(Reason::WrongMember.tag(why));
     }
     let database = config.database.as_ref().with_context(|| Reason::WrongMember.tag("a witness has no database to back up"))?;
-    let store = Store::open(&args.store.settings(config)?)?.with_limits(config.backup_limits());
+    let store = Store::open(settings)?.with_limits(config.backup_limits());
     store.check().await?;
     let id = (!config.witness).then(|| cluster_id(&database.data_dir)).transpose()?;
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await?;
     let me = view.named(&config.member.name).filter(|_| !view.cluster_id.is_empty());
     let me = me.context("this member has not joined its cluster yet")?.id;
-    let id = founding_id(id.as_ref().unwrap_or(&view.cluster_id), view.life);
+    let id = backup_history::current(config.exchange(), id.as_ref().unwrap_or(&view.cluster_id), view.life);
     let founding = Founding { cluster: config.cluster.clone(), id, engine: config.engine, at: Timestamp::now() };
     let place = Place::open(&store, &founding.cluster, &founding.id);
     place.found(&founding).await?;
@@ -67,9 +108,7 @@ async fn backup(args: &Args, config: &Config) -> anyhow::Result<()> {
         let bytes = free_space::size_of(&database.data_dir, config.engine).ok();
         (Donor { member: me, host: "127.0.0.1".to_owned(), port: database.port, bytes, keeps_log: true, stream: None }, me)
     };
-    let made = base::make(config, me, &donor, &place).await;
-    report::leave(config.exchange(), &store);
-    made.map(drop)
+    Ok(Route { store, history: founding.id, place, donor, me })
 }
 
 fn cluster_id(data: &std::path::Path) -> anyhow::Result<String> {

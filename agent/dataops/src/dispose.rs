@@ -6,12 +6,14 @@ use std::path::PathBuf;
 use anyhow::bail;
 use jiff::{SignedDuration, Timestamp};
 use regent_archive::layout::cluster_and_life;
-use regent_archive::{DisposalLog, Error, Place, Store, StoreSettings};
+use regent_archive::{Disposable, DisposalLog, Error, Place, Store, StoreSettings};
 use regent_core::Reason;
 use regent_journal::disposal::{Disposal, parse_deadline};
 use regent_journal::{Entry, Event};
 
 const DAY_MS: u64 = 86_400_000;
+/// A daily run meets the last backup within this time after its deadline. A clock that has jumped rarely does.
+const ON_TIME: SignedDuration = SignedDuration::from_hours(48);
 
 // Arguments of `regent dispose`.
 #[derive(clap::Args)]
@@ -31,6 +33,12 @@ pub struct Args {
     /// Delete what is older than this number of days, such as 90d.
     #[arg(long, value_name = "DAYS", value_parser = parse_deadline)]
     older_than: u32,
+    /// Also delete younger incremental backups, if their full backup is past the deadline.
+    #[arg(long)]
+    with_dependents: bool,
+    /// Delete the last backup from a file:// repository, even if it is so far past the deadline that the clock may be wrong.
+    #[arg(long)]
+    trust_clock: bool,
     /// Show what would be deleted, and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -43,27 +51,33 @@ pub struct Args {
 pub(crate) struct Run<'a> {
     pub(crate) store: &'a Store,
     pub(crate) cluster: &'a str,
-    pub(crate) cluster_id: Option<&'a str>,
+    pub(crate) histories: &'a [String],
     /// The backup history to which this process archives.
     pub(crate) archiving: Option<&'a str>,
     /// Stands in the records as their member.
     pub(crate) author: &'a str,
     pub(crate) after_days: u32,
     pub(crate) dry_run: bool,
+    pub(crate) with_dependents: bool,
+    pub(crate) trusts_clock: bool,
 }
 
 /// `regent dispose`.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     crate::command::block_on(async {
         let settings = StoreSettings { store: args.store.clone(), options_file: args.store_options.clone(), key_file: None };
+        let store = &Store::open(&settings)?;
+        let all = store.foundings(&args.cluster).await?.into_iter().map(|founding| founding.id).collect();
         let run = Run {
-            store: &Store::open(&settings)?,
+            store,
             cluster: &args.cluster,
-            cluster_id: args.cluster_id.as_deref(),
+            histories: &Vec::from_iter(select(all, args.cluster_id.as_deref())?),
             archiving: None,
             author: "regent dispose",
             after_days: args.older_than,
             dry_run: args.dry_run,
+            with_dependents: args.with_dependents,
+            trusts_clock: args.trust_clock || !store.is_directory(),
         };
         let (disposals, is_empty) = run.apply(Timestamp::now()).await?;
         if args.json {
@@ -85,32 +99,62 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 impl Run<'_> {
     /// Returns the disposals, and whether they leave no backup.
     pub(crate) async fn apply(&self, now: Timestamp) -> anyhow::Result<(Vec<Disposal>, bool)> {
-        let all = self.store.foundings(self.cluster).await?.into_iter().map(|founding| founding.id).collect();
-        let histories = select(all, self.cluster_id)?;
         // Both clocks must say that the deadline has passed. Reading the repository's takes a write.
         let now = if self.dry_run { now } else { now.min(self.store.clock(self.cluster).await?) };
-        let (mut disposals, mut is_empty, mut failure) = (Vec::new(), true, None);
-        for history in &histories {
+        let cutoff = now.checked_sub(SignedDuration::from_hours(24 * i64::from(self.after_days))).unwrap_or(Timestamp::MIN);
+        let mut planned = Vec::new();
+        for history in self.histories {
+            let place = Place::open(self.store, self.cluster, history);
+            planned.push(Box::pin(place.disposable(cutoff, self.archiving == Some(history))).await);
+        }
+        self.check(&planned.iter().flatten().collect::<Vec<_>>(), cutoff, now)?;
+        let is_empty = planned.iter().flatten().all(|found| !found.leaves_bases && found.log_since.is_none());
+        let (mut disposals, mut failure) = (Vec::new(), None);
+        for (history, found) in self.histories.iter().zip(planned) {
             // A damaged history must not keep the others beyond the deadline.
-            match Box::pin(self.apply_to(history, now)).await {
-                Ok((disposal, leaves_nothing)) => {
-                    disposals.extend(disposal);
-                    is_empty &= leaves_nothing;
-                }
+            match async { self.apply_to(history, &found?, cutoff, now).await }.await {
+                Ok(disposal) => disposals.extend(disposal),
                 Err(error) => failure = Some(anyhow::Error::from(error).context(format!("backup history {history}"))),
             }
         }
         failure.map_or(Ok((disposals, is_empty)), Err)
     }
 
-    async fn apply_to(&self, history: &str, now: Timestamp) -> Result<(Option<Disposal>, bool), Error> {
-        let cutoff = now.checked_sub(SignedDuration::from_hours(24 * i64::from(self.after_days))).unwrap_or(Timestamp::MIN);
+    /// Refuses what the operator is unlikely to mean, before anything is deleted.
+    fn check(&self, planned: &[&Disposable], cutoff: Timestamp, now: Timestamp) -> anyhow::Result<()> {
+        let (days, mut reasons) = (self.after_days, Vec::new());
+        let dependents: Vec<String> = planned.iter().flat_map(|found| &found.dependents).map(ToString::to_string).collect();
+        if !dependents.is_empty() && !self.with_dependents {
+            reasons.push(format!(
+                "these backups are younger than {days} days, but need a full backup that is older: {}. Add --with-dependents to \
+                 delete them too",
+                dependents.join(", ")
+            ));
+        }
+        let newest = planned.iter().filter_map(|found| found.newest).max().filter(|_| !self.trusts_clock);
+        if let Some(newest) = newest.filter(|newest| cutoff.duration_since(*newest) > ON_TIME) {
+            reasons.push(format!(
+                "this would delete the last backup, of {newest:.0}, and a directory cannot confirm this host's clock. If it is \
+                 {now:.0} now, add --trust-clock"
+            ));
+        }
+        anyhow::ensure!(reasons.is_empty(), Reason::InvalidRequest.tag(format!("nothing was deleted: {}", reasons.join("; "))));
+        Ok(())
+    }
+
+    async fn apply_to(
+        &self,
+        history: &str,
+        found: &Disposable,
+        cutoff: Timestamp,
+        now: Timestamp,
+    ) -> Result<Option<Disposal>, Error> {
         let (place, log) = (Place::open(self.store, self.cluster, history), DisposalLog::open(self.store, self.cluster));
-        let found = place.disposable(cutoff, self.archiving == Some(history)).await?;
         let mut disposal = Disposal {
             history: history.to_owned(),
             after_days: self.after_days,
             bases: found.bases.iter().map(ToString::to_string).collect(),
+            dumps: found.dumps.iter().map(ToString::to_string).collect(),
             log_objects: found.log_objects,
             bytes: found.bytes,
             overdue_ms: found.log_since.map(ms).filter(|since_ms| since_ms + DAY_MS < ms(cutoff)),
@@ -120,7 +164,7 @@ impl Run<'_> {
         if is_notable && !self.dry_run {
             if !found.is_empty() {
                 self.record(&log, ms(now), &disposal).await?;
-                place.dispose(&found).await?;
+                place.dispose(found).await?;
             }
             disposal.finished = true;
             // An overdue log alone is recorded once a day.
@@ -128,7 +172,7 @@ impl Run<'_> {
                 self.record(&log, ms(now), &disposal).await?;
             }
         }
-        Ok((is_notable.then_some(disposal), !found.leaves_bases && found.log_since.is_none()))
+        Ok(is_notable.then_some(disposal))
     }
 
     async fn record(&self, log: &DisposalLog, at_ms: u64, disposal: &Disposal) -> Result<(), Error> {
@@ -173,8 +217,22 @@ mod tests {
         for manifest in [-91, -89].map(|number| Manifest::new(engine, Position::empty(engine), day(number))) {
             bases.push(place.store_base(manifest, data.path(), &|_| ()).await.unwrap().to_string());
         }
-        let run = Run { store, cluster: "shop", cluster_id: None, archiving: None, author: "", after_days: 90, dry_run: false };
+        let run = Run {
+            store,
+            cluster: "shop",
+            histories: &["id".to_owned()],
+            archiving: None,
+            author: "",
+            after_days: 90,
+            dry_run: false,
+            with_dependents: false,
+            trusts_clock: false,
+        };
         assert_eq!(run.apply(day(365)).await.unwrap().0[0].bases, bases[..1]);
+        // On a local disk both clocks are the same one.
+        let sudden = Run { after_days: 30, ..run };
+        assert!(sudden.apply(day(0)).await.unwrap_err().to_string().contains("--trust-clock"));
+        assert_eq!(Run { trusts_clock: true, ..sudden }.apply(day(0)).await.unwrap().0[0].bases, bases[1..]);
     }
 
     #[test]

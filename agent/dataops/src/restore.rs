@@ -7,7 +7,7 @@
 //! The data directory counts as empty until the last step, so an interrupted restore never serves incomplete data.
 
 mod drill;
-mod history;
+pub(crate) mod history;
 mod online;
 mod partial;
 mod plan;
@@ -16,16 +16,17 @@ mod rollback;
 pub mod snapshot;
 mod tablespace_mapping;
 mod target;
-mod temporary;
+pub(crate) mod temporary;
 mod time;
 pub mod verify;
 
 use anyhow::{Context as _, bail, ensure};
 pub(crate) use drill::record_failure;
 pub(crate) use online::{forget, keeps, ready_place, see_fit};
-use partial::OnlyArgs;
-use plan::RestorePlan;
-use regent_archive::{Store, Wish};
+use partial::{Only, OnlyArgs};
+use plan::{Request, RestorePlan};
+use regent_archive::layout::cluster_and_life;
+use regent_archive::{BaseId, Store, Wish};
 use regent_core::backup::UpgradeStep;
 use regent_core::{MemberId, Reason};
 use regent_engine::Secret;
@@ -68,7 +69,7 @@ pub struct Args {
     /// Show what would be restored, and fail if the restore would be refused. With --only this restores a temporary copy.
     #[arg(long, conflicts_with_all = ["follow", "done", "undo", "forget", "drill"])]
     pub(crate) dry_run: bool,
-    /// Disable all scheduled events in the restored data, and print how to enable each (MySQL, MariaDB).
+    /// Disable all scheduled events and pg_cron jobs in the restored data, and print how to enable each.
     #[arg(long, conflicts_with = "drill")]
     hold_events: bool,
     /// Restore the tablespace from OLDDIR into the empty NEWDIR instead of the data directory (PostgreSQL). May be repeated.
@@ -77,6 +78,9 @@ pub struct Args {
     /// Start from a verified base backup, even if that means replaying more WAL or binlog.
     #[arg(long, conflicts_with_all = ["follow", "done", "undo", "drill"])]
     verified: bool,
+    /// Start from this base backup instead of the newest that fits. `regent repository histories` shows the IDs.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["follow", "done", "undo", "drill"])]
+    backup: Option<BaseId>,
     /// Restore the backups of a cluster with this other name.
     #[arg(long, value_name = "CLUSTER")]
     from: Option<String>,
@@ -157,14 +161,40 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
         Reason::WrongMember.tag("a witness has no database: restore on a database member, then run --follow here")
     );
     let only = args.only.read(&config, args.hold_events)?;
+    let mut request = Request { only_verified: args.verified, backup: args.backup.clone(), ..Request::of(wish) };
     if args.wish.drill {
-        let drilled =
-            async { drill::run(&config, me, &choose(args, &config, &wish).await?).await.map(|report| println!("{report}")) };
-        return Box::pin(drilled).await.inspect_err(|error| crate::backup::report::leave_failure(config.exchange(), error));
+        let drilled = Box::pin(run_drill(args, &config, me, &request)).await;
+        return drilled.inspect_err(|error| crate::backup::report::leave_failure(config.exchange(), error));
     }
-    let mut choice = choose(args, &config, &wish).await?;
+    // Each round avoids one more object, so it ends.
+    loop {
+        let mut choice = choose(args, &config, &request).await?;
+        let Err(error) = Box::pin(carry_out(args, &config, me, only.as_ref(), &mut choice)).await else { return Ok(()) };
+        let damaged = target::damage_in(&error).filter(|damage| damage.is_data()).map(|damage| (choice.founding.id, damage));
+        let Some(damaged) = damaged.filter(|damaged| !request.damaged.contains(damaged)) else { return Err(error) };
+        println!("WARNING: {error:#}. Planning the restore again without it.");
+        request.damaged.push(damaged);
+    }
+}
+
+async fn run_drill(args: &Args, config: &Config, me: MemberId, request: &Request) -> anyhow::Result<()> {
+    let choice = choose(args, config, request).await;
+    if let Err(error) = &choice {
+        drill::record_refusal(&config.member.name, error).await;
+    }
+    println!("{}", drill::run(config, me, &choice?).await?);
+    Ok(())
+}
+
+async fn carry_out(
+    args: &Args,
+    config: &Config,
+    me: MemberId,
+    only: Option<&Only>,
+    choice: &mut RestorePlan,
+) -> anyhow::Result<()> {
     if let Some(only) = only {
-        return only.run(&config, me, &choice, &made(&config, me)?, args.dry_run).await;
+        return only.run(config, me, choice, &made(config, me)?, args.dry_run).await;
     }
     if args.beside {
         let theirs = &choice.base.manifest.system_id;
@@ -174,16 +204,22 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
                  restore it into a new cluster"
             )));
         }
-        return online::make(&config, me, &mut choice, &made(&config, me)?, args.dry_run).await;
+        return online::make(config, me, choice, &made(config, me)?, args).await;
     }
-    let target = target::examine(&config, &choice, args).await;
+    let target = target::examine(config, choice, args).await;
     if args.dry_run {
-        let checked = target.and_then(|_| target::check_program(&config, &choice.base.manifest.server_version));
+        let checked = target.and_then(|_| target::check_program(config, &choice.base.manifest.server_version));
         checked.and(choice.check_last_failure().await).context("this was a dry run, and the restore would fail")?;
         println!("Nothing was changed: this was a dry run.");
         return Ok(());
     }
-    let held = target?.restore(&config, me, &choice, &made(&config, me)?).await?.report();
+    let replaced = history::own(config).filter(|_| args.in_place).map(|cluster_id| (cluster_id, true));
+    let held = target?.restore(config, me, choice, &made(config, me)?).await?.report();
+    let (predecessor, is_replaced) = replaced.unwrap_or_else(|| (cluster_and_life(&choice.founding.id).0.to_owned(), false));
+    let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
+    if let Err(error) = crate::repository::related::mark(data, predecessor, is_replaced) {
+        println!("WARNING: the new cluster will not list or expire the earlier backups: {error:#}");
+    }
     println!("Restored and verified: the database is at position {held}.");
     let others = if args.in_place { "after `regent restore --follow` there" } else { "with empty data directories" };
     if !args.founds {
@@ -194,12 +230,14 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
 }
 
 /// Finds the backup for a recovery target, and prints it.
-async fn choose(args: &Args, config: &Config, wish: &Wish) -> anyhow::Result<RestorePlan> {
+async fn choose(args: &Args, config: &Config, request: &Request) -> anyhow::Result<RestorePlan> {
     let limits = if args.wish.drill { config.backup_limits() } else { config.restore_limits() };
     let store = Store::open(&args.store.settings(config)?)?.with_limits(limits);
     let cluster = args.from.as_deref().unwrap_or(&config.cluster);
-    let whose = history::whose(config, args.from.as_deref(), args.founding.as_deref()).await;
-    let mut choice = RestorePlan::make(&store, cluster, &whose, (wish, args.verified)).await?;
+    // A drill tests what this member writes, also while a fork is open.
+    let own = if args.wish.drill && args.from.is_none() { history::current(config).await } else { None };
+    let whose = history::whose(config, args.from.as_deref(), args.founding.as_deref().or(own.as_deref())).await;
+    let mut choice = RestorePlan::make(&store, cluster, &whose, request).await?;
     let engine = choice.base.manifest.engine;
     ensure!(
         engine == config.engine,

@@ -130,6 +130,14 @@ fn clear_leftover(scratch: &Path) -> anyhow::Result<()> {
     all.iter().try_for_each(|path| remove_all(path).with_context(|| format!("cannot remove {}", path.display())))
 }
 
+/// Refuses while another run works on this copy. That is no failure of the backups.
+pub(crate) fn check_unused(config: &Config, end: &str) -> anyhow::Result<()> {
+    let file = place(config, end).ok().and_then(|(copy, _)| fs::open(with_suffix(&copy, LOCK)).ok());
+    let is_used = file.is_some_and(|file| flock(&file, FlockOperation::NonBlockingLockShared).is_err());
+    ensure!(!is_used, Reason::OperationPending.tag("a base backup or a dump is running on this member: wait for its end"));
+    Ok(())
+}
+
 /// The right to run one kind of work on this member. It outlasts the servers of that work, whose own locks leave gaps.
 pub(crate) struct Claim {
     path: PathBuf,

@@ -13,9 +13,12 @@ pub struct Disposal {
     pub after_days: u32,
     /// The names of the base backups.
     pub bases: Vec<String>,
+    /// The names of the logical dumps.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dumps: Vec<String>,
     /// The number of WAL or binlog objects.
     pub log_objects: u64,
-    /// The size of both.
+    /// The size of all of them.
     pub bytes: u64,
     /// The time of WAL or binlog that stays although it is more than a day past the deadline.
     pub overdue_ms: Option<u64>,
@@ -29,6 +32,7 @@ impl Disposal {
     pub fn scope(&self) -> String {
         let Self { history, after_days, log_objects, .. } = self;
         let bases = if self.bases.is_empty() { "none".to_owned() } else { self.bases.join(", ") };
+        let bases = if self.dumps.is_empty() { bases } else { format!("{bases}; dumps: {}", self.dumps.join(", ")) };
         let overdue =
             self.overdue_ms.map(|ms| format!(". WAL or binlog since {} stays, because younger backups need it", time(ms)));
         let overdue = overdue.unwrap_or_default();

@@ -1,5 +1,6 @@
 //! The files in the agent's directory.
 
+pub mod backup_history;
 pub mod backup_status;
 pub mod data_mount;
 pub mod database_ca;

@@ -19,6 +19,8 @@ pub(crate) fn disposer(member: &Pod, cluster: &str, cluster_id: &str) -> Option<
     volumes.extend(named("volumes", backup::VOLUME).filter(|_| repository.is_directory()));
     let url = format!("{}/{}", repository.url.trim_end_matches('/'), member.namespace()?);
     let mut command = vec!["/regent", "dispose", "--store", &url, "--cluster", cluster, "--cluster-id", cluster_id];
+    // The last incremental backups of a deleted Database must not keep their full backup beyond the deadline.
+    command.push("--with-dependents");
     command.extend(options.iter().flat_map(|options| ["--store-options", options]));
     let mut pod = json!({
         "restartPolicy": "Never",

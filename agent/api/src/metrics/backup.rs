@@ -18,6 +18,13 @@ pub struct BackupMetrics {
     drill_at: GaugeVec,
     drill_failed: GaugeVec,
     drill_duration: GaugeVec,
+    problem: GaugeVec,
+    damaged: GaugeVec,
+    interval: GaugeVec,
+    base_due: GaugeVec,
+    verification_due: GaugeVec,
+    scrub_at: GaugeVec,
+    dump_at: GaugeVec,
     requests: IntCounterVec,
 }
 
@@ -44,6 +51,19 @@ impl BackupMetrics {
             drill_at: optional("regent_backup_drill_timestamp_seconds", "When the last restore drill ended; 0: never.")?,
             drill_failed: optional("regent_backup_drill_failed", "1 if the last restore drill, or a later restore, failed.")?,
             drill_duration: optional("regent_backup_drill_duration_seconds", "How long the restore of the last drill took.")?,
+            problem: optional("regent_backup_problem", "1 if the backup status reports a problem.")?,
+            damaged: optional("regent_backup_damaged_objects", "Damaged objects, or runs of them, that are not acknowledged.")?,
+            interval: optional("regent_backup_interval_seconds", "The configured time between WAL or binlog uploads.")?,
+            base_due: optional(
+                "regent_backup_base_due_timestamp_seconds",
+                "When the next scheduled base backup counts as missed.",
+            )?,
+            verification_due: optional(
+                "regent_backup_verification_due_timestamp_seconds",
+                "When the newest base backup must be verified by.",
+            )?,
+            scrub_at: optional("regent_backup_scrub_timestamp_seconds", "When the last scrub ended; 0: never.")?,
+            dump_at: optional("regent_backup_dump_timestamp_seconds", "Time of the newest logical dump; 0: never.")?,
             requests: counters(registry, "regent_backup_requests_total", "Requests to the backup repository.", &["kind"])?,
         })
     }
@@ -63,7 +83,7 @@ impl BackupMetrics {
         };
         let seconds = |ms: u64| ms as f64 / 1000.0;
         let newest = |status: &BackupStatus, verified: bool| {
-            let base = status.bases.iter().rfind(|base| base.founding.is_empty() && (base.verified || !verified));
+            let base = status.bases.iter().rfind(|base| base.is_usable() && (base.verified || !verified));
             seconds(base.map_or(0, |base| base.at_ms))
         };
         set(&self.told, status.map(|status| seconds(status.at_ms)));
@@ -74,6 +94,14 @@ impl BackupMetrics {
         set(&self.bytes, status.map(|status| status.stored_bytes as f64));
         let made = |status: &BackupStatus| if status.planned == 0 { 1.0 } else { status.made as f64 / status.planned as f64 };
         set(&self.made, status.map(made));
+        let dump = status.and_then(|status| status.dumps.iter().rfind(|dump| dump.is_usable()));
+        set(&self.problem, status.map(|status| f64::from(!status.trouble.is_empty())));
+        set(&self.damaged, status.map(|status| status.damaged as f64));
+        set(&self.interval, status.map(|status| status.interval_s as f64));
+        set(&self.base_due, status.and_then(|status| status.base_due_ms.map(seconds)));
+        set(&self.verification_due, status.and_then(|status| status.verification_due_ms.map(seconds)));
+        set(&self.scrub_at, status.map(|status| seconds(status.scrub_ms.unwrap_or(0))));
+        set(&self.dump_at, status.map(|_| seconds(dump.map_or(0, |dump| dump.at_ms))));
         let drill = status.map(|status| status.drill.clone().unwrap_or_default());
         set(&self.drill_at, drill.as_ref().map(|drill| seconds(drill.at_ms)));
         set(&self.drill_failed, drill.as_ref().map(|drill| f64::from(!drill.error.is_empty())));

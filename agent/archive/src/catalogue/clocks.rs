@@ -129,6 +129,8 @@ mod tests {
             ended: Vec::new(),
             last: None,
             stored: 0,
+            standalone: false,
+            starts: None,
         }
     }
 
@@ -142,7 +144,7 @@ mod tests {
         ];
         let began = |reign, second, member: &str| {
             let position = Position::empty(EngineKind::Mysql);
-            (reign, Began { reign, position, at: at(second), member: member.to_owned(), follows: None })
+            (reign, Began { reign, position, at: at(second), member: member.to_owned(), follows: None, promoted_ms: None })
         };
         let began = BTreeMap::from([began(one, 100, "m1"), began(two, 500, "m2")]);
         let catalogue = Catalogue::new(Vec::new(), BTreeMap::from(pieces), began);

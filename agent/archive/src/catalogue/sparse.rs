@@ -4,14 +4,17 @@
 //! are needed, so the caller asks again until none is missing.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use jiff::Timestamp;
 
 use super::clocks::clock;
-use super::{Catalogue, Named, Wish};
+use super::{Catalogue, Named, Span, Wish};
+use crate::damage::Damage;
 use crate::disposal::first_young;
 use crate::layout::{Piece, Reign};
 use crate::lineage::up_to;
+use crate::retention::PAUSE;
 use crate::summary::{Omitted, grows};
 
 /// A piece, by epoch and number.
@@ -70,7 +73,9 @@ impl Catalogue {
             let Found { place, guessed } = self.first_new(base);
             places.extend([place, guessed.unwrap_or_else(|| self.possible_file_start(place))]);
         }
-        self.began.values().filter_map(|began| began.follows).chain(self.with_predecessors(places)).collect()
+        let damaged = self.losses().filter_map(Damage::pieces).map(RangeInclusive::into_inner);
+        let damaged = damaged.flat_map(|((reign, first), last)| [(reign, first.saturating_sub(1)), (reign, first), last]);
+        self.began.values().filter_map(|began| began.follows).chain(damaged).chain(self.with_predecessors(places)).collect()
     }
 
     /// What a recovery target needs besides. A transaction ID needs the pieces in which it may have ended.
@@ -106,6 +111,14 @@ impl Catalogue {
             piece.reaches = up_to(&piece.reaches, cut);
         }
         piece
+    }
+
+    /// The long times up to `now` in which nothing was archived, oldest first. The cluster was stopped, or a clock jumped ahead.
+    pub(crate) fn pauses(&self, now: Timestamp) -> Vec<Span> {
+        let between = (1..self.line.len()).filter(|place| !self.omitted.contains_key(place));
+        let between = between.map(|place| (self.line[place - 1].complete, self.line[place].complete));
+        let all = between.chain(self.line.last().map(|last| (last.complete, now)));
+        all.map(|(from, to)| Span { from, to: to.min(now) }).filter(|span| span.to.duration_since(span.from) > PAUSE).collect()
     }
 
     /// The size of the line in the repository.

@@ -11,7 +11,7 @@ use regent_sys::fs::{self, OpenOptions, Permissions};
 
 use super::format::{Index, Run, runs};
 use crate::error::Error;
-use crate::layout::{BaseId, Manifest};
+use crate::layout::{BaseId, Manifest, name};
 use crate::parts::{self, Item};
 use crate::place::writers::Writers;
 use crate::place::{Place, Progress, Told, blocking};
@@ -27,6 +27,10 @@ impl Place {
     pub(super) async fn index(&self, id: &BaseId, manifest: &Manifest) -> Result<Index, Error> {
         let parse = |name: &str, part: &[u8]| serde_json::from_slice(part).map_err(|error| Error::damaged(name, error));
         self.read_part(id, manifest.parts.saturating_sub(1), parse).await
+    }
+
+    pub(crate) async fn is_hash_part(&self, id: &BaseId, number: u64) -> Result<bool, Error> {
+        Ok(self.index(id, &self.manifest(id).await?).await?.hash_parts.contains(&number))
     }
 
     pub(crate) async fn fetch_paged(
@@ -73,7 +77,7 @@ impl Place {
             count_part();
         }
         if total != index.page_bytes {
-            return Err(Error::damaged(&id.to_string(), "the size of its parts differs from its index"));
+            return Err(Error::damaged(&name::base(id), "the size of its parts differs from its index"));
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ const REPORT: u64 = 16 << 20;
 pub(super) enum Output {
     Part { number: u64, bytes: Vec<u8> },
     Progress(u64),
-    Finished { parts: u64, bytes: u64 },
+    Finished { bytes: u64 },
 }
 
 /// Takes the files of a backup, with paths relative to the data directory. Every call may block, and fails once the upload has ended.
@@ -214,7 +214,7 @@ impl Packer {
         self.flush(|part| !part.is_empty())?;
         let index = serde_json::to_vec(&self.index).map_err(|error| Error::Invalid(format!("cannot list the files: {error}")))?;
         self.send_part(index)?;
-        self.send(Output::Finished { parts: self.parts, bytes: self.index.files().map(|(_, size)| size).sum() })
+        self.send(Output::Finished { bytes: self.index.files().map(|(_, size)| size).sum() })
     }
 
     fn send_part(&mut self, bytes: Vec<u8>) -> Result<(), Error> {

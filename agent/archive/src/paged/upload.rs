@@ -14,6 +14,7 @@ use super::sink::{Output, Sink};
 use crate::catalogue::Base;
 use crate::error::Error;
 use crate::layout::{BaseId, Manifest, name};
+use crate::place::base::Checksums;
 use crate::place::{Place, Progress, Told, blocking};
 
 /// What decides between a full and an incremental backup.
@@ -40,9 +41,8 @@ pub struct Upload {
 #[derive(Debug)]
 pub struct Uploaded {
     upload: Upload,
-    parts: u64,
     bytes: u64,
-    stored: u64,
+    checksums: Checksums,
 }
 
 impl Place {
@@ -77,9 +77,13 @@ impl Place {
             return Err(Error::Invalid("the encryption key has changed".to_owned()));
         }
         let failure = self.last_drill().await?.map(|drill| drill.error).unwrap_or_default();
+        let recorded = self.last_scrub().await?.damage;
         let hashes = Arc::new(PageHashes::create(directory, &index)?);
         for (id, manifest) in self.chain(&parent.id, &parent.manifest).await? {
-            // Only a restore reads the pages, and its error names the damaged part.
+            if let Some(damage) = recorded.iter().find(|damage| damage.part().is_some_and(|(base, _)| base == id)) {
+                return Err(Error::damaged(&damage.object, &damage.why));
+            }
+            // Earlier releases record a damaged part only in the error of a restore.
             if failure.contains(&name::base(&id)) {
                 return Err(Error::Invalid(format!("the last restore drill failed: {failure}")));
             }
@@ -107,15 +111,15 @@ impl Upload {
             match output {
                 Output::Part { number, bytes } => return future::ready(Some((number, bytes))),
                 Output::Progress(done) => progress(Progress { done, total: total.max(done) }),
-                Output::Finished { parts, bytes } => finished = Some((parts, bytes)),
+                Output::Finished { bytes } => finished = Some(bytes),
             }
             future::ready(None)
         });
         let uploads = parts.map(|(number, bytes)| self.place.write_part(&self.id, number, move || Ok(bytes)));
-        let sizes: Vec<u64> = uploads.buffer_unordered(self.place.store.limits().uploads()).try_collect().await?;
-        let (parts, bytes) = finished.ok_or_else(|| Error::Invalid("the source of the backup ended early".to_owned()))?;
+        let checksums = uploads.buffer_unordered(self.place.store.limits().uploads()).try_collect().await?;
+        let bytes = finished.ok_or_else(|| Error::Invalid("the source of the backup ended early".to_owned()))?;
         progress(Progress { done: bytes, total: bytes });
-        Ok(Uploaded { upload: self, parts, bytes, stored: sizes.iter().sum() })
+        Ok(Uploaded { upload: self, bytes, checksums })
     }
 
     /// Feeds the data directory of a stopped server into `sink`, and stores it.
@@ -134,7 +138,7 @@ impl Upload {
 impl Uploaded {
     /// Writes the manifest. The backup exists once this has returned.
     pub async fn commit(self, manifest: Manifest) -> Result<(), Error> {
-        let Self { upload: Upload { place, id, parent, .. }, parts, bytes, stored } = self;
-        place.commit_base(&id, Manifest { parent, parts, bytes, stored, ..manifest }).await
+        let Self { upload: Upload { place, id, parent, .. }, bytes, checksums } = self;
+        place.commit_base(&id, Manifest { parent, bytes, ..manifest }, &checksums).await
     }
 }

@@ -1,6 +1,6 @@
 //! Uploads and downloads a base backup: the data directory of a stopped server, in parts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::{StreamExt as _, TryStreamExt as _, future, stream};
 use jiff::Timestamp;
 use regent_sys::fs;
+use serde::{Deserialize, Serialize};
 
 use super::writers::Writers;
 use super::{Place, Progress, Told, blocking, prepare};
@@ -15,7 +16,31 @@ use crate::catalogue::Base;
 use crate::error::Error;
 use crate::layout::{BaseId, Manifest, Verified, name};
 use crate::paged::chain::LONGEST;
-use crate::{parts, seal};
+use crate::{checksum, parts, seal};
+
+/// The checksums of a backup's parts as they are stored. They are apart from the manifest, which every plan reads.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Checksums {
+    pub(super) parts: BTreeMap<u64, String>,
+    /// The size of all parts.
+    stored: u64,
+}
+
+/// A part that was uploaded.
+pub(crate) struct StoredPart {
+    number: u64,
+    bytes: u64,
+    checksum: String,
+}
+
+impl Extend<StoredPart> for Checksums {
+    fn extend<T: IntoIterator<Item = StoredPart>>(&mut self, parts: T) {
+        for part in parts {
+            self.stored += part.bytes;
+            self.parts.insert(part.number, part.checksum);
+        }
+    }
+}
 
 // === impl BaseId ===
 
@@ -51,7 +76,7 @@ impl Place {
         let root = from.to_owned();
         let parts = blocking(move || parts::plan(&root)).await?;
         let total: u64 = parts.iter().map(|part| parts::size(part)).sum();
-        (manifest.bytes, manifest.parts) = (total, parts.len() as u64);
+        manifest.bytes = total;
         let done = &AtomicU64::new(0);
         let upload = |(number, items): (u64, Vec<parts::Item>)| async move {
             let (root, size) = (from.to_owned(), parts::size(&items));
@@ -62,8 +87,7 @@ impl Place {
         };
         let written = async {
             let uploads = stream::iter((0..).zip(parts)).map(upload).buffer_unordered(self.store.limits().uploads());
-            manifest.stored = uploads.try_collect::<Vec<u64>>().await?.iter().sum();
-            self.commit_base(id, manifest).await
+            self.commit_base(id, manifest, &uploads.try_collect().await?).await
         };
         if let Err(error) = written.await {
             // What stays all the same is found by its age.
@@ -73,18 +97,26 @@ impl Place {
         Ok(())
     }
 
-    /// Compresses, encrypts and stores what the blocking `read` returns. Returns the stored size.
+    /// Compresses, encrypts and stores what the blocking `read` returns.
     pub(crate) async fn write_part(
         &self,
         base: &BaseId,
         number: u64,
         read: impl FnOnce() -> Result<Vec<u8>, Error> + Send + 'static,
-    ) -> Result<u64, Error> {
+    ) -> Result<StoredPart, Error> {
         let store = self.store.clone();
-        let seal = move || seal::seal(&read()?, store.key()).map_err(Error::local("compress", Path::new("a part of the backup")));
-        let sealed = self.store.limits().run(seal).await?;
-        let size = sealed.len() as u64;
-        self.store.patient().put(&name::part(base, number), sealed).await.map(|()| size)
+        let seal = move || {
+            let sealed =
+                seal::seal(&read()?, store.key()).map_err(Error::local("compress", Path::new("a part of the backup")))?;
+            Ok((StoredPart { number, bytes: sealed.len() as u64, checksum: checksum::of(&sealed) }, sealed))
+        };
+        let (part, sealed) = self.store.limits().run(seal).await?;
+        self.store.patient().put(&name::part(base, number), sealed).await.map(|()| part)
+    }
+
+    /// Empty for a backup of an earlier release.
+    pub(super) async fn checksums(&self, base: &BaseId) -> Result<Checksums, Error> {
+        Ok(self.find_record(&name::checksums(base)).await?.unwrap_or_default())
     }
 
     /// Downloads a part, and gives its name and contents to the blocking `consume`.
@@ -105,12 +137,14 @@ impl Place {
         Ok(result)
     }
 
-    pub(crate) async fn commit_base(&self, base: &BaseId, mut manifest: Manifest) -> Result<(), Error> {
-        let place = Self { store: self.store.patient() };
-        manifest.encrypted = self.store.key().is_some();
+    pub(crate) async fn commit_base(&self, base: &BaseId, mut manifest: Manifest, checksums: &Checksums) -> Result<(), Error> {
+        let place = Self::of(self.store.patient());
+        (manifest.encrypted, manifest.recipients) = (self.store.key().is_some(), self.store.recipients());
+        (manifest.parts, manifest.stored) = (checksums.parts.len() as u64, checksums.stored);
+        place.store.put_record(&name::checksums(base), checksums).await?;
         // To retention, an upload that takes days looks like one that has died.
         place.check_complete(base, &manifest).await?;
-        place.store.put_json(&name::manifest(base), &manifest).await
+        place.store.put_record(&name::manifest(base), &manifest).await
     }
 
     pub(crate) async fn check_complete(&self, base: &BaseId, manifest: &Manifest) -> Result<(), Error> {
@@ -123,10 +157,15 @@ impl Place {
     async fn count_missing(&self, base: &BaseId, manifest: &Manifest) -> Result<u64, Error> {
         let mut missing = 0;
         for (base, manifest) in self.chain(base, manifest).await? {
-            let objects: BTreeSet<String> = self.objects_of(&base).await?.into_iter().collect();
-            missing += (0..manifest.parts).filter(|number| !objects.contains(&name::part(&base, *number))).count() as u64;
+            missing += self.absent_parts(&base, &manifest).await?.len() as u64;
         }
         Ok(missing)
+    }
+
+    /// The numbers of the backup's own parts that the repository does not list.
+    pub(super) async fn absent_parts(&self, base: &BaseId, manifest: &Manifest) -> Result<Vec<u64>, Error> {
+        let objects: BTreeSet<String> = self.objects_of(base).await?.into_iter().collect();
+        Ok((0..manifest.parts).filter(|number| !objects.contains(&name::part(base, *number))).collect())
     }
 
     /// The backups that a restore of `base` reads, from the full backup to `base` itself.
@@ -177,7 +216,7 @@ impl Place {
             progress(Progress { done, total: manifest.bytes });
         }
         if done != manifest.bytes {
-            return Err(Error::damaged(&base.to_string(), "the size of its parts differs from the manifest"));
+            return Err(Error::damaged(&name::base(base), "the size of its parts differs from the manifest"));
         }
         Ok(())
     }
@@ -217,15 +256,16 @@ impl Place {
     ///
     /// The store refuses, or is away.
     pub async fn verified(&self, base: &BaseId, verified: &Verified) -> Result<(), Error> {
-        self.store.put_json(&name::verified(base), verified).await
+        self.store.put_record(&name::verified(base), verified).await
     }
 
-    /// Removes a base, its manifest first: half a base does not exist.
+    /// Removes a base, its records first: half a base does not exist.
     ///
     /// # Errors
     ///
     /// The store refuses, or is away; may be repeated.
     pub async fn delete_base(&self, base: &BaseId) -> Result<(), Error> {
+        self.store.delete(&name::verified(base)).await?;
         self.store.delete(&name::manifest(base)).await?;
         self.store.delete_all(self.objects_of(base).await?).await
     }

@@ -1,5 +1,7 @@
 //! Lists and deletes the objects that are past the disposal deadline. It touches only names that Regent writes.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 
 use super::Place;
@@ -12,11 +14,17 @@ use crate::layout::{BaseId, Piece, Reign, name};
 pub struct Disposable {
     /// Base backups, finished or not.
     pub bases: Vec<BaseId>,
+    /// Of these, the incremental backups that are within the deadline themselves.
+    pub dependents: Vec<BaseId>,
+    /// The time of the newest finished base backup, whether it stays or not.
+    pub newest: Option<Timestamp>,
+    /// Logical dumps, finished or not.
+    pub dumps: Vec<BaseId>,
     /// The number of WAL or binlog objects.
     pub log_objects: u64,
     /// The size of everything.
     pub bytes: u64,
-    /// Whether a finished base backup stays.
+    /// Whether a finished base backup or a dump stays.
     pub leaves_bases: bool,
     /// The time of the oldest WAL or binlog that stays.
     pub log_since: Option<Timestamp>,
@@ -43,10 +51,12 @@ impl Place {
         let catalogue = &outline.catalogue;
         let due = disposal::due(catalogue, &names, cutoff, is_archiving);
         let leaves_bases = catalogue.bases().iter().any(|base| !due.bases.contains(&base.id));
-        let mut found = Disposable { leaves_bases, ..Disposable::default() };
-        for base in due.bases {
-            self.add_base(&mut found, base).await?;
-        }
+        let young = catalogue.bases().iter().filter(|base| base.manifest.at >= cutoff && due.bases.contains(&base.id));
+        let (dependents, newest) = (young.map(|base| base.id.clone()).collect(), catalogue.bases().last());
+        let mut found =
+            Disposable { leaves_bases, dependents, newest: newest.map(|base| base.manifest.at), ..Disposable::default() };
+        found.bases = self.add_bases(&mut found, "", due.bases).await?;
+        self.add_dumps(&mut found, cutoff).await?;
         let Some((bound, last)) = due.log_before.zip(catalogue.line().last().cloned()) else { return Ok(found) };
         for reign in self.reigns().await?.into_iter().filter(|reign| *reign <= bound.0) {
             let before = if reign == bound.0 { bound.1 } else { u64::MAX };
@@ -75,24 +85,36 @@ impl Place {
         Ok(())
     }
 
-    async fn add_base(&self, found: &mut Disposable, base: BaseId) -> Result<(), Error> {
-        let (folder, mut exists) = (name::base(&base), false);
-        for (file, bytes) in self.store.list(&folder, None).await? {
-            let object = format!("{folder}/{file}");
-            let part = file.strip_prefix("part/").and_then(|number| number.parse().ok());
-            if object == name::manifest(&base) {
-                found.listings.push(object);
-            } else if object == name::verified(&base) || part.is_some_and(|part| object == name::part(&base, part)) {
-                found.data.push(object);
-            } else {
-                continue;
-            }
-            found.bytes += bytes;
-            exists = true;
-        }
-        // A file system still lists the empty directory of a deleted backup.
-        found.bases.extend(exists.then_some(base));
+    async fn add_dumps(&self, found: &mut Disposable, cutoff: Timestamp) -> Result<(), Error> {
+        let dumps = self.dumps();
+        let (catalogue, names) = tokio::try_join!(dumps.catalogue(), dumps.names())?;
+        let due = disposal::due(&catalogue, &names, cutoff, false).bases;
+        found.leaves_bases |= catalogue.bases().iter().any(|dump| !due.contains(&dump.id));
+        found.dumps = self.add_bases(found, name::DUMPS, due).await?;
         Ok(())
+    }
+
+    /// Returns those of `due` that have objects. A file system still lists the empty directory of a deleted backup.
+    async fn add_bases(&self, found: &mut Disposable, prefix: &str, due: Vec<BaseId>) -> Result<Vec<BaseId>, Error> {
+        let mut existing = BTreeSet::new();
+        // In reverse, each verification is deleted before its manifest, and each backup before its parent.
+        for base in due.iter().rev() {
+            let folder = name::base(base);
+            for (file, bytes) in self.store.list(&format!("{prefix}{folder}"), None).await?.into_iter().rev() {
+                let object = format!("{folder}/{file}");
+                let part = file.strip_prefix("part/").and_then(|number| number.parse().ok());
+                if object == name::manifest(base) || object == name::verified(base) {
+                    found.listings.push(format!("{prefix}{object}"));
+                } else if object == name::checksums(base) || part.is_some_and(|part| object == name::part(base, part)) {
+                    found.data.push(format!("{prefix}{object}"));
+                } else {
+                    continue;
+                }
+                found.bytes += bytes;
+                existing.insert(base);
+            }
+        }
+        Ok(existing.into_iter().cloned().collect())
     }
 
     /// Adds an epoch's pieces before a number. Returns the first number that stays.
@@ -108,7 +130,7 @@ impl Place {
         let pieces = self.store.numbered_before(&format!("{}/{reign}", name::LOG), before).await?;
         // The catalog omits what a former primary archived after it was replaced.
         if let Some((newest, _)) = pieces.last()
-            && self.header(reign, *newest).await?.complete >= cutoff
+            && self.find_header(reign, *newest).await?.is_some_and(|newest| newest.complete >= cutoff)
         {
             return Ok(0);
         }

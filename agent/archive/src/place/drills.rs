@@ -18,7 +18,7 @@ impl Place {
         let numbers = self.drill_numbers().await?;
         // The new one sorts last even if this machine's clock is behind.
         let number = numbers.last().map_or(0, |last| last.saturating_add(1)).max(drill.at_ms);
-        self.store.put_json(&name::drill(number), drill).await?;
+        self.store.put_record(&name::drill(number), drill).await?;
         for old in numbers.iter().rev().skip(KEPT) {
             if let Err(error) = self.store.delete(&name::drill(*old)).await {
                 tracing::debug!(%error, "Cannot delete the outcome of an old restore drill");
@@ -34,7 +34,7 @@ impl Place {
     /// The repository cannot be read.
     pub async fn last_drill(&self) -> Result<Option<Drill>, Error> {
         match self.drill_numbers().await?.last() {
-            Some(number) => self.store.find_json(&name::drill(*number)).await,
+            Some(number) => self.reopened().find_record(&name::drill(*number)).await,
             None => Ok(None),
         }
     }

@@ -17,7 +17,8 @@ impl Place {
     ///
     /// The store refuses, or is away; may be repeated.
     pub async fn expire(&self, expired: &Expired) -> Result<(), Error> {
-        for base in &expired.bases {
+        // Newest first: an incremental backup without its parent would look like damage.
+        for base in expired.bases.iter().rev() {
             self.delete_base(base).await?;
         }
         let Some(from) = &expired.log_before else { return Ok(()) };
@@ -25,15 +26,23 @@ impl Place {
             let spans = self.index_ranges(reign).await?.into_iter();
             // The index first: what it names must be there.
             for (first, last) in spans.filter(|(_, last)| reign < from.0 || *last < from.1) {
+                if first > 1 && self.store.exists(&name::piece(reign, first - 1)).await? {
+                    self.delete_pieces_before(reign, first).await?;
+                }
                 self.store.delete(&name::index(reign, first, last)).await?;
                 self.delete_pieces(reign, &Vec::from_iter(first..=last)).await?;
             }
             if reign < from.0 {
-                let rest = self.store.numbered_before(&format!("{}/{reign}", name::LOG), u64::MAX).await?;
-                self.delete_pieces(reign, &Vec::from_iter(rest.into_iter().map(|(number, _)| number))).await?;
+                self.delete_pieces_before(reign, u64::MAX).await?;
             }
         }
         Ok(())
+    }
+
+    /// For the pieces that no index lists.
+    async fn delete_pieces_before(&self, reign: Reign, before: u64) -> Result<(), Error> {
+        let rest = self.store.numbered_before(&format!("{}/{reign}", name::LOG), before).await?;
+        self.delete_pieces(reign, &Vec::from_iter(rest.into_iter().map(|(number, _)| number))).await
     }
 
     /// The first and last piece of each index of an epoch, in order.

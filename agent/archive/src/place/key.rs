@@ -1,7 +1,7 @@
 //! Checks that the key decrypts what a restore needs, before hours are spent on it.
 
 use super::Place;
-use super::pieces::split;
+use super::envelope::Envelope;
 use crate::catalogue::Plan;
 use crate::error::Error;
 use crate::layout::{Piece, name};
@@ -20,12 +20,13 @@ impl Place {
     /// There is no key, or only its public part, or it is another one; something is missing, or the store cannot be read.
     pub async fn see_key(&self, plan: &Plan) -> Result<(), Error> {
         let base = async {
-            let part = name::part(&plan.base, 0);
+            // Every restore reads the last part. The first may hold only page hashes.
+            let part = name::part(&plan.base, self.manifest(&plan.base).await?.parts.saturating_sub(1));
             let start = self.store.get_start(&part, START).await?;
             seal::opens(&start, self.store.key()).map_err(|why| Error::damaged(&part, why))
         };
-        let (base, first, last) =
-            tokio::join!(base, self.check_piece_key(plan.pieces.first()), self.check_piece_key(plan.pieces.last()));
+        let mut read = plan.needed().iter().filter(|piece| !piece.is_idle());
+        let (base, first, last) = tokio::join!(base, self.check_piece_key(read.next()), self.check_piece_key(read.next_back()));
         base.and(first).and(last)
     }
 
@@ -33,7 +34,7 @@ impl Place {
         let Some(name) = piece.map(|piece| name::piece(piece.reign, piece.number)) else { return Ok(()) };
         let start = self.store.get_start(&name, START).await?;
         // The header may be longer than what was read.
-        let Ok((_, sealed)) = split(&name, &start) else { return Ok(()) };
+        let Ok((.., sealed)) = Envelope::split(&name, &start) else { return Ok(()) };
         seal::opens(sealed, self.store.key()).map_err(|why| Error::damaged(&name, why))
     }
 }

@@ -1,5 +1,7 @@
 //! Answers questions about a backup history from its summary, and reads piece headers only where an answer depends on them.
 
+mod planner;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 
@@ -30,6 +32,8 @@ pub struct Outline {
     open: BTreeMap<usize, Vec<Piece>>,
     /// Whether the stored summary differs.
     has_changed: bool,
+    /// See [`Outline::skip`].
+    skipped: BTreeMap<BaseId, String>,
     /// It must not leave the crate: its plans lack the omitted pieces.
     pub(super) catalogue: Catalogue,
 }
@@ -71,6 +75,11 @@ impl Outline {
     ///
     /// The repository cannot be read.
     pub async fn answer(&mut self, founding: Founding, wish: &Wish) -> Result<Answer, Error> {
+        let answer = self.answer_as_read(founding.clone(), wish).await;
+        if self.reread_if_stale(&answer).await? { self.answer_as_read(founding, wish).await } else { answer }
+    }
+
+    async fn answer_as_read(&mut self, founding: Founding, wish: &Wish) -> Result<Answer, Error> {
         self.open_for(wish).await?;
         let mut answer = Answer::of(founding, &self.catalogue, wish);
         if let Ok((plan, _)) = &mut answer.found {
@@ -98,7 +107,13 @@ impl Outline {
 
     /// Brings the stored summary up to date.
     pub(super) async fn save(&self) -> Result<(), Error> {
-        if self.has_changed { self.place.replace_summary(&self.blocks[..self.summarized]).await } else { Ok(()) }
+        let blocks: Vec<&Block> = self.blocks[..self.summarized].iter().filter(|block| block.is_complete()).collect();
+        if self.has_changed && self.place.last.is_none() { self.place.replace_summary(&blocks).await } else { Ok(()) }
+    }
+
+    /// The objects with the headers of each block.
+    pub(super) fn sources(&self) -> impl Iterator<Item = (Reign, Vec<Source>)> {
+        self.blocks.iter().map(|block| (block.reign, block.sources.clone()))
     }
 
     /// Opens blocks until none of the `needed` pieces is omitted.
@@ -108,15 +123,51 @@ impl Outline {
     }
 
     async fn read(place: &Place, bases: impl Future<Output = Result<Vec<Base>, Error>>) -> Result<Self, Error> {
-        let (bases, mut outline) = tokio::try_join!(bases, Self::read_log(place))?;
-        outline.rebuild(bases);
-        outline.pin_bases().await?;
+        let (bases, mut outline) = tokio::try_join!(bases, Self::read_log(place, place.summary()))?;
+        let settled = outline.settle(bases).await;
+        if !outline.reread_if_stale(&settled).await? {
+            settled?;
+        }
         Ok(outline)
     }
 
+    /// Reads every index instead of the summary.
+    pub(super) async fn from_indexes(place: &Place) -> Result<Self, Error> {
+        let mut outline = Box::pin(Self::read_log(place, ready(Ok(Vec::new())))).await?;
+        outline.settle(place.bases().await?).await.map(|()| outline)
+    }
+
+    /// A header can be damaged after it was summarized. Returns whether `result` failed for that reason.
+    async fn reread_if_stale<T>(&mut self, result: &Result<T, Error>) -> Result<bool, Error> {
+        if !matches!(result, Err(Error::Damaged { name, .. }) if name == name::SUMMARY) {
+            return Ok(false);
+        }
+        let (bases, skipped) = (self.bases().to_vec(), std::mem::take(&mut self.skipped));
+        *self = Self { skipped, ..Box::pin(Self::read_log(&self.place, ready(Ok(Vec::new())))).await? };
+        self.settle(bases).await.map(|()| true)
+    }
+
+    async fn settle(&mut self, bases: Vec<Base>) -> Result<(), Error> {
+        self.place.check_access().await?;
+        self.rebuild(bases);
+        self.open_some(&Vec::from_iter(self.place.last)).await?;
+        self.pin_bases().await?;
+        if let Some((reign, _)) = self.place.last {
+            let end = self.catalogue.line().last().map(|last| last.complete);
+            let is_later = |base: &&Base| match base.manifest.promotion {
+                Some(promotion) if promotion.reign != reign => promotion.reign > reign,
+                _ => Some(base.manifest.at) > end && !self.catalogue.has_archived(&base.manifest.position),
+            };
+            for id in self.bases().iter().filter(is_later).map(|base| base.id.clone()).collect::<Vec<_>>() {
+                self.skip(id, "it belongs to another fork");
+            }
+        }
+        Ok(())
+    }
+
     /// Takes what is valid of the stored summary, and summarizes the rest block by block.
-    async fn read_log(place: &Place) -> Result<Self, Error> {
-        let (listed, stored) = tokio::try_join!(place.sources(), place.summary())?;
+    async fn read_log(place: &Place, summary: impl Future<Output = Result<Vec<Block>, Error>>) -> Result<Self, Error> {
+        let (listed, stored) = tokio::try_join!(place.sources(), summary)?;
         let (stored_blocks, reigns) = (stored.len(), listed.iter().map(|(reign, _)| *reign).collect::<Vec<_>>());
         let mut blocks = summary::blocks(&listed, stored);
         let grows = |block: &&Block| block.kept.is_empty() && Some(&block.reign) == reigns.last();
@@ -135,7 +186,8 @@ impl Outline {
         });
         // An epoch's record is stored before its pieces, so after the listing none is missed.
         let (began, ()) = tokio::try_join!(place.epochs(), summarize.try_collect::<()>())?;
-        Ok(Self { place: place.clone(), reigns, began, blocks, summarized, open, has_changed, catalogue: Catalogue::default() })
+        let (skipped, catalogue) = Default::default();
+        Ok(Self { place: place.clone(), reigns, began, blocks, summarized, open, has_changed, skipped, catalogue })
     }
 
     /// Adds the few pieces that each base backup needs to the summary, so that their blocks need not stay open.
@@ -229,7 +281,13 @@ impl Outline {
                 omitted.extend(block.omitted.iter().map(|(next, some)| ((block.reign, *next), some.clone())));
             }
         }
-        self.catalogue = Catalogue::new(bases, pieces, self.began.clone()).omitting(omitted);
+        let mut damage = self.place.noted();
+        if let Some(last) = self.place.last {
+            pieces.values_mut().for_each(|pieces| pieces.retain(|piece| piece.id() <= last));
+            damage.retain(|damage| damage.pieces().is_none_or(|range| *range.start() <= last));
+        }
+        self.catalogue = Catalogue::new(bases, pieces, self.began.clone()).omitting(omitted).with_damage(damage);
+        self.catalogue.unusable.extend(self.skipped.clone());
     }
 }
 

@@ -1,11 +1,12 @@
 //! Reads and replaces the stored summary, and reads the headers that its blocks stand for.
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 
 use super::pieces::parse_index;
 use super::{MANY, Place, blocking};
+use crate::damage::Damage;
 use crate::error::Error;
 use crate::layout::{BaseId, Piece, Reign, name};
 use crate::seal;
@@ -15,45 +16,71 @@ use crate::summary::{Block, Source, index_sources};
 pub(super) const DOWNLOADED: usize = 4;
 const PARSED: usize = 2;
 
-/// The objects of one block: compressed indexes with their names and first new pieces, or single headers.
-type Downloaded = (Vec<(String, u64, Bytes)>, Vec<Piece>);
+/// The most pieces that are read one by one in place of a damaged index. It bounds the work that a stray name can cause.
+const REREAD_MAX: u64 = 1 << 16;
+
+/// The objects of one block: compressed indexes with their names, or single headers.
+type Downloaded = (Vec<(String, Source, Result<Bytes, Error>)>, Vec<Piece>);
 
 impl Place {
     /// The indexes and the unindexed pieces of each epoch, in order.
     pub(super) async fn sources(&self) -> Result<Vec<(Reign, Vec<Source>)>, Error> {
         let list = |reign: Reign| async move {
-            let mut sources = index_sources(&self.indexes(reign).await?);
-            let indexed = sources.last().map(|source| source.to);
-            let rest = self.store.numbered_after(&format!("{}/{reign}", name::LOG), indexed).await?;
-            sources.extend(rest.into_iter().map(|(number, bytes)| Source { from: number, to: number, index: None, bytes }));
-            Ok((reign, sources))
+            let (indexes, folder) = (index_sources(&self.indexes(reign).await?), format!("{}/{reign}", name::LOG));
+            let first = indexes.first().map_or(0, |source| source.from);
+            // Pieces precede the first index only if theirs was deleted.
+            let before = async {
+                match first > 1 && self.store.exists(&name::piece(reign, first - 1)).await? {
+                    true => self.store.numbered_before(&folder, first).await,
+                    false => Ok(Vec::new()),
+                }
+            };
+            let (before, after) =
+                tokio::try_join!(before, self.store.numbered_after(&folder, indexes.last().map(|last| last.to)))?;
+            let single = |(number, bytes)| Source { from: number, to: number, index: None, bytes };
+            Ok((reign, before.into_iter().map(single).chain(indexes).chain(after.into_iter().map(single)).collect()))
         };
         stream::iter(self.reigns().await?).map(list).buffered(MANY).try_collect().await
     }
 
     /// All headers of each of these blocks, which are given by epoch and sources.
     pub(super) fn headers(&self, blocks: Vec<(Reign, Vec<Source>)>) -> impl Stream<Item = Result<Vec<Piece>, Error>> + Unpin {
-        let parse = |(indexes, mut pieces): Downloaded| {
-            blocking(move || {
-                for (name, from, sealed) in indexes {
-                    pieces.extend(parse_index(&name, &sealed)?.into_iter().filter(|piece| piece.number >= from));
-                }
-                Ok(pieces)
-            })
+        let download = move |(reign, sources)| async move { Ok::<_, Error>((reign, self.download(reign, sources).await?)) };
+        let downloads = stream::iter(blocks).map(download).buffered(DOWNLOADED);
+        downloads.map_ok(|(reign, downloaded)| self.parse(reign, downloaded)).try_buffered(PARSED)
+    }
+
+    /// An index only repeats headers, so those that it cannot give are read from the pieces.
+    async fn parse(&self, reign: Reign, (indexes, mut pieces): Downloaded) -> Result<Vec<Piece>, Error> {
+        let parse = |(name, source, sealed): (String, Source, Result<Bytes, Error>)| {
+            (source, sealed.and_then(|sealed| parse_index(&name, &sealed)))
         };
-        let downloads = stream::iter(blocks).map(|(reign, sources)| self.download(reign, sources));
-        downloads.buffered(DOWNLOADED).map_ok(parse).try_buffered(PARSED)
+        for (Source { from, to, .. }, parsed) in blocking(move || Ok(indexes.into_iter().map(parse).collect::<Vec<_>>())).await? {
+            let mut listed = parsed.or_else(|error| {
+                self.note(Damage::of(&error).ok_or(error)?);
+                Ok::<_, Error>(Vec::new())
+            })?;
+            listed.retain(|piece| piece.number >= from);
+            if (listed.len() as u64) <= to.saturating_sub(from) {
+                let is_absent = |number: &u64| listed.binary_search_by_key(number, |piece| piece.number).is_err();
+                let absent = (from..=to.min(from.saturating_add(REREAD_MAX))).filter(is_absent).collect();
+                listed.extend(self.find_headers(reign, absent).await?);
+                listed.sort_by_key(|piece| piece.number);
+            }
+            pieces.append(&mut listed);
+        }
+        Ok(pieces)
     }
 
     async fn download(&self, reign: Reign, sources: Vec<Source>) -> Result<Downloaded, Error> {
         let (mut indexes, mut singles) = (Vec::new(), Vec::new());
         for source in sources {
             match source.index.map(|first| name::index(reign, first, source.to)) {
-                Some(name) => indexes.push(async move { self.store.get(&name).await.map(|sealed| (name, source.from, sealed)) }),
+                Some(name) => indexes.push(async move { (name.clone(), source, self.store.get(&name).await) }),
                 None => singles.push(source.to),
             }
         }
-        Ok((try_join_all(indexes).await?, self.find_headers(reign, singles).await?))
+        Ok((join_all(indexes).await, self.find_headers(reign, singles).await?))
     }
 
     /// The newest summary. It is empty if there is none or it is damaged: the indexes have the same facts.
@@ -63,6 +90,7 @@ impl Place {
             let Some((_, name)) = self.summary_names().await?.pop() else { break };
             let sealed = match self.store.get(&name).await {
                 Err(Error::Missing { .. }) => continue,
+                Err(Error::Damaged { .. }) => break,
                 sealed => sealed?,
             };
             let blocks = seal::open(&sealed, None).and_then(|text| serde_json::from_slice(&text).map_err(|why| why.to_string()));
@@ -72,7 +100,7 @@ impl Place {
     }
 
     /// Stores a summary under a new name, unless it is empty, and deletes the older ones.
-    pub(super) async fn replace_summary(&self, blocks: &[Block]) -> Result<(), Error> {
+    pub(super) async fn replace_summary(&self, blocks: &[&Block]) -> Result<(), Error> {
         let older = self.summary_names().await?;
         if !blocks.is_empty() {
             let number = older.last().map_or(1, |(number, _)| number.saturating_add(1));

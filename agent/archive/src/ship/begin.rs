@@ -17,7 +17,7 @@ use regent_core::position::Position;
 
 use super::{Run, Serving, Shipper, unreadable};
 use crate::error::Error;
-use crate::layout::{Began, Piece, Reign};
+use crate::layout::{Began, Piece, Reign, name};
 use crate::lineage::up_to;
 use crate::place::blocking;
 use crate::tail::{Failed, Tail, known};
@@ -31,11 +31,14 @@ const MANY: usize = 16;
 
 impl Shipper {
     /// Where the store ends, and the same place in the server's log.
-    pub(super) async fn begin(&self, serving: &Serving) -> Result<Run, Error> {
+    pub(super) async fn begin(&mut self, serving: &Serving) -> Result<Run, Error> {
+        self.place = self.place.reopened();
         let epochs = self.place.epochs().await?;
+        self.place.check_access().await?;
+        self.check_past(serving, &epochs).await?;
         let known = epochs.get(&serving.reign);
         if let Some(number) = self.place.last_piece(serving.reign).await? {
-            return self.resume(serving, number).await;
+            return Ok(Run { began: known.cloned(), ..self.resume(serving, number).await? });
         }
         let before = match known {
             Some(known) => known.follows,
@@ -51,46 +54,46 @@ impl Shipper {
             None => None,
         };
         let complete = stored.as_ref().map_or(serving.asked, |(_, complete)| *complete);
-        let (data, held) = (self.data.clone(), serving.held.clone());
-        let begins = blocking(move || {
-            // What never counted is not here, and does not stand in the way.
-            let stored = stored.map(|(stored, _)| up_to(&stored, &held));
-            Tail::begin(&data, stored.as_ref(), &held).map_err(unreadable)
+        // What never counted is not here, and does not stand in the way.
+        let reached = stored.map(|(stored, _)| up_to(&stored, &serving.held));
+        let (data, held, stored) = (self.data.clone(), serving.held.clone(), reached.clone());
+        let begins = blocking(move || Tail::begin(&data, stored.as_ref(), &held).map_err(unreadable)).await?;
+        let began = known.cloned().unwrap_or_else(|| Began {
+            reign: serving.reign,
+            position: serving.held.clone(),
+            at: serving.asked,
+            member: serving.member.clone(),
+            follows: before.filter(|_| begins.after.is_none()),
+            promoted_ms: serving.promotion(serving.reign).map(|promotion| promotion.at_ms),
         });
-        let begins = begins.await?;
-        if known.is_none() {
-            let began = Began {
-                reign: serving.reign,
-                position: serving.held.clone(),
-                at: serving.asked,
-                member: serving.member.clone(),
-                follows: before.filter(|_| begins.after.is_none()),
-            };
+        // A damaged record is not overwritten. The first piece has a copy.
+        if known.is_none() && !self.place.has_noted(&name::epoch(serving.reign)) {
             self.place.begin_epoch(&began).await?;
         }
         let complete = if begins.after.is_some() { serving.asked } else { complete };
-        Ok(Run::new(serving.reign, 1, begins.tail, begins.after, complete))
+        Ok(Run { began: Some(began), reached, ..Run::new(serving.reign, 1, begins.tail, begins.after, complete) })
     }
 
     /// This process was started again, or the last round ended with an error.
     async fn resume(&self, serving: &Serving, number: u64) -> Result<Run, Error> {
-        let piece = self.place.header(serving.reign, number).await?;
-        let last = piece.extents.iter().rfind(|extent| !extent.file.ends_with(".history")).cloned();
-        let (data, held, reaches, place) = (self.data.clone(), serving.held.clone(), piece.reaches.clone(), last.clone());
+        let piece = self.place.find_header(serving.reign, number).await?;
+        let last = piece.iter().flat_map(|piece| &piece.extents).rfind(|extent| !extent.file.ends_with(".history")).cloned();
+        let (reached, complete) = piece.map_or((None, serving.asked), |piece| (Some(piece.reaches), piece.complete));
+        let (data, held, end) = (self.data.clone(), serving.held.clone(), last.clone().zip(reached.clone()));
         let begins = blocking(move || {
-            let resumed = place.ok_or_else(|| Failed::Gone("the place".to_owned()));
-            match resumed.and_then(|place| Tail::resume(&data, &place, &reaches, &held)) {
+            let resumed = end.ok_or_else(|| Failed::Gone("the end of the archive".to_owned()));
+            match resumed.and_then(|(last, reaches)| Tail::resume(&data, &last, &reaches, &held)) {
                 Ok(tail) => Ok((tail, None)),
                 Err(Failed::Other(error)) => Err(error),
                 Err(Failed::Gone(what)) => {
-                    tracing::warn!(what, "The server removed WAL or binlog before it was archived: a new base backup is needed");
+                    tracing::warn!(what, "Cannot continue the WAL or binlog archive: a new base backup is needed");
                     Tail::begin(&data, None, &held).map(|begins| (begins.tail, begins.after)).map_err(unreadable)
                 }
             }
         });
         let (tail, after) = begins.await?;
-        let mut run = Run::new(serving.reign, number + 1, tail, after, piece.complete);
-        run.last = last;
+        let mut run = Run::new(serving.reign, number + 1, tail, after, complete);
+        (run.last, run.reached) = (last, reached);
         // Indexes have no holes: else nobody would find what is between.
         run.loose = self.place.loose(serving.reign).await?;
         Ok(run)
@@ -127,14 +130,14 @@ impl Shipper {
         }
         Ok(common)
     }
+}
 
-    /// Whether what the store has in the place of `piece` was stored by the process before this one, which died before it had an answer.
-    pub(super) async fn is_predecessors(&self, piece: &Piece) -> Result<bool, Error> {
-        let theirs = self.place.header(piece.reign, piece.number).await?;
-        let begins = |piece: &Piece| piece.extents.first().map(|extent| (extent.file.clone(), extent.offset));
-        let one_line = theirs.reaches.contains(&piece.reaches) || piece.reaches.contains(&theirs.reaches);
-        Ok(one_line && begins(&theirs) == begins(piece))
-    }
+/// Whether `theirs`, which has the name of `piece`, may be from the previous archiver, which died before it had an answer.
+pub(super) fn may_be_retry(piece: &Piece, theirs: &Piece) -> bool {
+    let begins = |piece: &Piece| piece.extents.first().map(|extent| (extent.file.clone(), extent.offset));
+    let one_line = theirs.reaches.contains(&piece.reaches) || piece.reaches.contains(&theirs.reaches);
+    // The previous archiver may have found nothing new, or the timeline may have changed within one of the two.
+    theirs.starts.is_some() && theirs.starts == piece.starts || one_line && begins(theirs) == begins(piece)
 }
 
 /// Whether the numbers of an older epoch mean the same here, whatever was between.

@@ -3,10 +3,18 @@
 use std::error::Error as StdError;
 use std::io;
 
+use regent_core::Reason;
+use rustix::io::Errno;
+
+use super::local_path;
 use crate::error::Error;
 
 /// "No space left on device".
 const FULL: i32 = 28;
+/// Replies that apply to every request.
+const WRONG_CLOCK: [&str; 2] = ["RequestTimeTooSkewed", "RequestExpired"];
+const WRONG_KEY: [&str; 6] =
+    ["InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "ExpiredToken", "invalid_grant", "AuthenticationFailed"];
 
 /// Whether the store cannot create a name only where there is none.
 pub(super) fn knows_no_condition(error: &object_store::Error) -> bool {
@@ -26,6 +34,29 @@ pub(super) fn was_reset(error: &object_store::Error) -> bool {
     io_error(error).is_some_and(|error| matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset))
 }
 
+/// Like [`explain`], but a failure that concerns only this object is [`Error::Damaged`].
+pub(super) fn explain_read(url: &str, object: &str, error: &object_store::Error) -> Error {
+    let (text, errno) = (chain(error), io_error(error).and_then(Errno::from_io_error));
+    let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
+    let is_forbidden = matches!(error, object_store::Error::PermissionDenied { .. }) && !has(&WRONG_KEY) && !has(&WRONG_CLOCK);
+    let why = if has(&["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"]) {
+        let named = text.split_once("<StorageClass>").and_then(|(_, rest)| rest.split('<').next());
+        let class = named.unwrap_or_else(|| if has(&["InvalidObjectState"]) { "Glacier" } else { "Archive" });
+        Reason::BackupOffline.tag(format!("it is in the offline storage class {class}"))
+    } else if is_forbidden {
+        Reason::RepositoryRefused.tag("the access key lacks permission to read it")
+    } else if errno == Some(Errno::ACCESS) && local_path(url).is_some() {
+        Reason::RepositoryRefused.tag("this user may not read it")
+    } else if matches!(errno, Some(Errno::IO | Errno::UCLEAN | Errno::BADMSG)) {
+        "the file system reports an I/O error".to_owned()
+    } else if has(&["416 Range Not Satisfiable", "only 0 bytes long"]) {
+        "it is empty".to_owned()
+    } else {
+        return explain(url, object, error);
+    };
+    Error::damaged(object, why)
+}
+
 /// `what`: the name of the object, or what was tried.
 pub(super) fn explain(url: &str, what: &str, error: &object_store::Error) -> Error {
     let (store, text) = (url.to_owned(), chain(error));
@@ -39,10 +70,10 @@ pub(super) fn explain(url: &str, what: &str, error: &object_store::Error) -> Err
     if local.is_some_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
         return refused("this user may not write there: change the owner of the directory");
     }
-    if has(&["RequestTimeTooSkewed", "RequestExpired"]) {
+    if has(&WRONG_CLOCK) {
         return refused("the repository rejects the request signature because this host's clock is wrong: synchronize the clock");
     }
-    if has(&["InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "ExpiredToken", "invalid_grant"]) {
+    if has(&WRONG_KEY) {
         return refused("the access key is unknown, or its secret is wrong: correct them in backup.options_file");
     }
     if has(&["NoSuchBucket", "ContainerNotFound", "The specified bucket does not exist"]) {
@@ -123,6 +154,19 @@ mod tests {
         let reply = "<Error><Code>Odd</Code><Message>Try later.</Message><Token-0>secret</Token-0></Error>";
         let error = said(&format!("GET https://store/a?sig=secret 400: {reply}")).to_string();
         assert!(error.ends_with("GET https://store/a 400: Odd Try later."), "{error}");
+    }
+
+    #[test]
+    fn an_offline_object_is_named_with_its_storage_class_and_a_wrong_key_is_no_damage() {
+        let read = |body: &str| {
+            let error = object_store::Error::PermissionDenied { path: String::new(), source: body.into() };
+            crate::Damage::of(&explain_read("s3://shop", "log/1", &error)).map(|damage| damage.why)
+        };
+        assert!(
+            read("<Code>InvalidObjectState</Code><StorageClass>DEEP_ARCHIVE</StorageClass>").unwrap().contains("DEEP_ARCHIVE")
+        );
+        assert!(read("<Code>AccessDenied</Code>").unwrap().contains("permission"));
+        assert_eq!(read("<Code>ExpiredToken</Code>"), None);
     }
 
     #[test]

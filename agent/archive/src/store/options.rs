@@ -119,7 +119,8 @@ pub(super) fn build(url: &str, mut options: Options) -> Result<(Arc<dyn ObjectSt
     }
     let path = Path::parse(path).map_err(|error| wrong(error.to_string()))?;
     let own = options.remove(CA_FILE).map(PathBuf::from);
-    let plain = options.iter().any(|(name, value)| name.contains("endpoint") && value.starts_with("http://"));
+    let is_endpoint = |name: &str| name.contains("endpoint") || name.ends_with("base_url");
+    let plain = options.iter().any(|(name, value)| is_endpoint(name) && value.starts_with("http://"));
     let connector = Connector::new(own.as_deref(), plain)?;
     let built = match scheme {
         "s3" => {

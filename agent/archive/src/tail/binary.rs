@@ -29,6 +29,8 @@ pub(crate) struct Tail {
     walk: Walk,
     /// The file's beginning, up to its first transaction, when some that follow were stored before.
     lead: u64,
+    /// The name and the header events of the file that was continued last.
+    header: (String, Vec<u8>),
 }
 
 // === impl Tail ===
@@ -87,7 +89,14 @@ impl Tail {
     }
 
     fn new(data: &Path, engine: EngineKind, file: &str, held: Position) -> Self {
-        Self { data: data.to_owned(), engine, file: file.to_owned(), walk: Walk::new(engine, held), lead: 0 }
+        Self {
+            data: data.to_owned(),
+            engine,
+            file: file.to_owned(),
+            walk: Walk::new(engine, held),
+            lead: 0,
+            header: Default::default(),
+        }
     }
 
     fn pass(&mut self, bytes: &[u8], wanted: &mut dyn FnMut(&crate::binlog::Begins) -> bool) -> Result<(usize, Stop), Failed> {
@@ -134,6 +143,8 @@ impl Tail {
             reaches: Position::empty(self.engine),
             ended: Vec::new(),
             last: None,
+            standalone: self.walk.is_between_transactions(),
+            file_header: Vec::new(),
             more: false,
         };
         loop {
@@ -183,7 +194,23 @@ impl Tail {
         }
         fresh.reaches = self.walk.held().clone();
         fresh.last = self.walk.take_last().map(|last| (last.gtid.to_string(), last.at));
+        if let Some(first) = fresh.extents.first().filter(|first| fresh.standalone && first.offset > 0) {
+            fresh.file_header = self.header_before(first)?;
+        }
         Ok(fresh)
+    }
+
+    /// The events before the first transaction of the extent's file.
+    fn header_before(&mut self, extent: &Extent) -> Result<Vec<u8>, Failed> {
+        if self.header.0 != extent.file {
+            let (path, mut bytes) = (self.data.join(&extent.file), Vec::new());
+            let most = usize::try_from(extent.offset).unwrap_or(BUFFER).min(BUFFER);
+            fs::open(&path).and_then(|file| read_at(&file, 0, most, &mut bytes)).map_err(failed("read", &path))?;
+            let mut start = Self::new(&self.data, self.engine, &extent.file, Position::empty(self.engine));
+            let (length, _) = start.pass(&bytes, &mut |_| false)?;
+            self.header = (extent.file.clone(), bytes[..length].to_vec());
+        }
+        Ok(self.header.1.clone())
     }
 
     /// The file after this one.

@@ -112,6 +112,8 @@ impl Tail {
             reaches: Position::Postgres(reaches),
             ended: spans(ended),
             last: None,
+            standalone: true,
+            file_header: Vec::new(),
             more: self.next < held.lsn.0,
         })
     }

@@ -1,8 +1,8 @@
 //! The base backup schedule. Pure.
 
 use jiff::{SignedDuration, Timestamp};
-use regent_archive::Schedule;
-use regent_core::backup::BackupStatus;
+use regent_archive::{BaseId, Schedule};
+use regent_core::backup::{BackupStatus, BaseStatus};
 use regent_node::clock;
 
 /// After a failure; doubled each time, up to the longest.
@@ -22,6 +22,15 @@ pub(super) struct BackupSchedule {
     made: Timestamp,
     /// Bases since the log last had one that it follows.
     in_vain: u32,
+}
+
+/// When the newest usable backup was taken. After a clock was far ahead, backups have times in the future, and their names decide.
+pub(super) fn last_taken(bases: &[BaseStatus], now: Timestamp) -> Option<Timestamp> {
+    let taken = |base: &BaseStatus| {
+        let times = [clock::instant(base.at_ms), base.id.parse::<BaseId>().ok().and_then(|id| id.time())];
+        times.into_iter().flatten().find(|time| time.duration_since(now) < SignedDuration::from_hours(1))
+    };
+    bases.iter().filter(|base| base.is_usable()).filter_map(taken).max()
 }
 
 // === impl BackupSchedule ===
@@ -64,7 +73,7 @@ impl BackupSchedule {
         }
         // Where new ones do not help either, they are made ever less often.
         let settles = SETTLES * 2_i32.pow(self.in_vain.saturating_sub(1).min(7));
-        let last = told.newest().and_then(|base| clock::instant(base.at_ms)).unwrap_or_default().max(self.made);
+        let last = last_taken(&told.bases, now).unwrap_or_default().max(self.made);
         (told.needs_base && now.duration_since(self.made) > settles)
             || schedule.and_then(|schedule| schedule.next(last)).is_some_and(|next| next <= now)
     }

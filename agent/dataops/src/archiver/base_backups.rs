@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use regent_archive::{Agent, Schedule, Store};
+use regent_archive::{Agent, Schedule, Store, Task};
 use regent_core::MemberId;
 use regent_core::backup::{BackupStatus, maker};
 use regent_core::view::ClusterView;
@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::backup_schedule::BackupSchedule;
 use super::drill_schedule::DrillSchedule;
 use super::drills::Drills;
+use super::periodic::Periodic;
 use super::status::Status;
 use crate::backup::heartbeat::HeartbeatMonitor;
 use crate::backup::report;
@@ -28,6 +29,8 @@ use crate::backup::report;
 const LOOK: Duration = Duration::from_secs(10);
 /// A backup that has not come further for so long hangs: to read all tables once may take a day.
 const SILENT: Duration = Duration::from_secs(26 * 3600);
+/// A primary leaves dumps and scrubs to its replicas for so long, which are often just restarting.
+const REPLICAS_RETURN: Duration = Duration::from_secs(1800);
 
 /// Makes the bases of this member.
 pub(super) struct BaseBackups {
@@ -40,10 +43,14 @@ pub(super) struct BaseBackups {
     on_host: [bool; 2],
     is_host: bool,
     looked: Option<Instant>,
+    /// When a replica could last take backups.
+    had_replica: Instant,
     /// With the instant at which it was begun.
     running: Option<(Child, HeartbeatMonitor, Timestamp)>,
     pace: BackupSchedule,
     pub(super) drills: Drills,
+    pub(super) dumps: Periodic,
+    pub(super) scrubs: Periodic,
     /// What runs before this process have left is removed.
     clears: thread::JoinHandle<()>,
 }
@@ -63,8 +70,11 @@ impl BaseBackups {
             on_host: [backup.remote_copier().is_some(), backup.member.is_some()],
             is_host: config.is_backup_host(),
             looked: None,
+            had_replica: Instant::now(),
             running: None,
             pace: BackupSchedule::default(),
+            dumps: Periodic::new(Task::Dump, backup, source.words()),
+            scrubs: Periodic::new(Task::Scrub, backup, source.words()),
             drills: Drills::new(drills, backup, source.words(), config.exchange().to_owned()),
         }
     }
@@ -74,6 +84,7 @@ impl BaseBackups {
         !self.clears.is_finished()
             || self.running.is_some()
             || self.drills.is_running()
+            || self.dumps.is_running()
             || self.wanted.parent().is_some_and(super::restores::is_under_way)
     }
 
@@ -85,9 +96,11 @@ impl BaseBackups {
     /// Starts one when it is due, and takes note of its end.
     pub(super) async fn tend(&mut self, view: &ClusterView, me: Option<MemberId>, status: &mut Status) {
         self.end_of_run(status);
+        let waits_for_replica = self.waits_for_replica(view, me);
         // What an operator asks for goes first.
         if self.wanted.exists() || super::restores::is_under_way(&self.directory) {
             self.drills.cancel();
+            self.dumps.cancel();
         }
         if self.running.is_some() || self.looked.is_some_and(|at| at.elapsed() < LOOK) {
             return;
@@ -106,9 +119,27 @@ impl BaseBackups {
                 if runs_drills {
                     self.drills.start_if_due(&told);
                 }
+                if runs_drills && !waits_for_replica {
+                    self.scrubs.start_if_due(&told);
+                }
+                if takes_bases && !waits_for_replica && !told.needs_base && !self.is_busy() {
+                    self.dumps.start_if_due(&told);
+                }
                 return;
             }
         }
+        self.start(asked, status);
+    }
+
+    fn waits_for_replica(&mut self, view: &ClusterView, me: Option<MemberId>) -> bool {
+        if maker(view) != view.primary {
+            self.had_replica = Instant::now();
+        }
+        let has_replicas = view.members.iter().any(|member| Some(member.id) != me && !member.database_address.is_empty());
+        me == view.primary && has_replicas && self.had_replica.elapsed() < REPLICAS_RETURN
+    }
+
+    fn start(&mut self, asked: bool, status: &mut Status) {
         let _taken = fs::remove_file(&self.wanted);
         let _of_a_run_by_hand = report::take_failure(&self.directory);
         let program = regent_node::own_binary::path();

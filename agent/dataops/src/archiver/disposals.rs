@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use regent_archive::DisposalLog;
-use regent_archive::layout::cluster_and_life;
 use regent_node::config::Config;
 use regent_node::config::source::Source;
 use regent_node::state::disposals;
 use tokio::time::Instant;
 
-use super::retention::RetentionScope;
+use super::scan::Scope;
 use crate::dispose::Run;
 
 const INTERVAL: Duration = Duration::from_secs(3600);
@@ -45,10 +44,10 @@ impl Disposals {
     }
 
     /// Returns whether there is a new record. `has_scanned` says that retention has just read the repository.
-    pub(super) async fn step(&mut self, scope: &RetentionScope, now: Timestamp, has_scanned: bool) -> bool {
+    pub(super) async fn step(&mut self, scope: &Scope, owned: &[String], now: Timestamp, has_scanned: bool) -> bool {
         let is_due = self.due <= Instant::now();
         if is_due {
-            let applied = self.apply(scope, now).await;
+            let applied = self.apply(scope, owned, now).await;
             self.due = Instant::now() + if applied.is_ok() { INTERVAL } else { RETRY };
             self.trouble = applied.err().map(|error| format!("cannot apply the disposal deadline: {error:#}"));
         }
@@ -56,7 +55,7 @@ impl Disposals {
         passed.inspect_err(|error| tracing::warn!("Cannot read the disposal records: {error:#}")).unwrap_or(false)
     }
 
-    async fn apply(&self, scope: &RetentionScope, now: Timestamp) -> anyhow::Result<()> {
+    async fn apply(&self, scope: &Scope, owned: &[String], now: Timestamp) -> anyhow::Result<()> {
         let Some(at_start) = self.after_days else { return Ok(()) };
         // A raised or removed deadline must not wait for a restart. A pod's environment cannot change.
         let current = if self.source.is_pod() { self.after_days } else { deadline(&self.source.load_alone()?) };
@@ -64,11 +63,13 @@ impl Disposals {
         let run = Run {
             store: &scope.store,
             cluster: &scope.cluster,
-            cluster_id: Some(cluster_and_life(&scope.founding).0),
+            histories: owned,
             archiving: Some(&scope.founding),
             author: &self.member,
             after_days: current.max(at_start),
             dry_run: false,
+            with_dependents: true,
+            trusts_clock: true,
         };
         for disposal in run.apply(now).await?.0 {
             tracing::info!("Deleted {}", disposal.scope());
@@ -76,7 +77,7 @@ impl Disposals {
         Ok(())
     }
 
-    async fn pass_on(&self, scope: &RetentionScope, may_be_first: bool) -> anyhow::Result<bool> {
+    async fn pass_on(&self, scope: &Scope, may_be_first: bool) -> anyhow::Result<bool> {
         let mut entries = disposals::read(&self.exchange);
         // Requests cost money, and most repositories never get a record.
         if entries.is_empty() && !may_be_first {

@@ -200,7 +200,14 @@ mod tests {
         let home = tempfile::tempdir().expect("a directory");
         let news = DirectoryWatch::of(home.path());
         let to = Some(RestoreWish::Before("x --into-file=y".to_owned()));
-        let wanted = RestoreRequest { id: 7, to, founding: Some("a --done".to_owned()), dry_run: true, system_id: String::new() };
+        let wanted = RestoreRequest {
+            id: 7,
+            to,
+            founding: Some("a --done".to_owned()),
+            options: Default::default(),
+            dry_run: true,
+            system_id: String::new(),
+        };
         assert_eq!(wanted.args(), ["--before=x --into-file=y", "--founding=a --done", "--dry-run"]);
         wanted.ask(home.path()).expect("written");
         timeout(LOOK_ANYWAY / 2, news.comes()).await.expect("told");
@@ -216,8 +223,14 @@ mod tests {
     fn a_new_request_does_not_show_the_output_of_the_last() {
         let home = tempfile::tempdir().unwrap();
         fs::write(home.path().join(SAID), "Nothing was changed: this was a dry run.").unwrap();
-        let wanted =
-            RestoreRequest { id: 2, to: Some(RestoreWish::Latest), founding: None, dry_run: false, system_id: String::new() };
+        let wanted = RestoreRequest {
+            id: 2,
+            to: Some(RestoreWish::Latest),
+            founding: None,
+            options: Default::default(),
+            dry_run: false,
+            system_id: String::new(),
+        };
         wanted.ask(home.path()).unwrap();
         assert_eq!(RestoreResult::said(home.path()), "");
     }

@@ -11,9 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use regent_archive::layout::cluster_and_life;
-use regent_archive::retention::Expired;
-use regent_archive::{BaseId, Error, Keep, Life, Place, Schedule, Store};
+use regent_archive::{BaseId, Error, Place};
 use regent_core::backup::Drill;
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, spawn_local};
@@ -21,11 +19,15 @@ use tokio::time::{Instant, sleep};
 
 use super::disposals::Disposals;
 use super::inventory::Inventory;
+use super::scan::Scope;
 
 /// How often the store is asked which bases there are.
 const LOOK: Duration = Duration::from_secs(30);
-/// How often everything is read again, and what is too old removed.
-const READ: Duration = Duration::from_secs(900);
+/// The same for a directory, whose requests are free.
+const LOOK_IN_DIRECTORY: Duration = Duration::from_secs(10);
+/// Everything is read again, and what is too old removed, after this time for each request that it took. Within these bounds.
+const READ_PER_REQUEST: Duration = Duration::from_secs(1);
+const READ: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(900)];
 
 /// A clock may gain so much by honest corrections.
 const LEAP: Duration = Duration::from_secs(3600);
@@ -47,44 +49,47 @@ pub(super) struct RetentionReport {
     pub(super) drill: Option<Drill>,
 }
 
-/// Whose backups are kept, and how long.
-pub(super) struct RetentionScope {
-    pub(super) store: Store,
-    /// The cluster's name, and the founding whose data it has.
-    pub(super) cluster: String,
-    pub(super) founding: String,
-    pub(super) keep: Keep,
-    pub(super) schedule: Option<Schedule>,
+/// The few listings that show whether the repository has changed.
+#[derive(PartialEq)]
+struct Listing {
+    bases: Vec<BaseId>,
+    dumps: Vec<BaseId>,
+    outcomes: Vec<String>,
+    forks: Vec<String>,
+    drill: Option<Drill>,
 }
 
 /// What was read last.
 struct CachedCatalog {
-    names: Vec<BaseId>,
-    /// Those that were being made, or were left by a run that died.
-    unfinished: Vec<BaseId>,
-    /// The newest base backup, if its verification may still follow its upload.
-    unverified: Option<BaseId>,
+    listing: Listing,
+    inventory: Arc<Inventory>,
+    /// See [`super::scan::Scan`].
+    owned: Vec<String>,
+    clock: Timestamp,
     at: Instant,
+    valid_for: Duration,
     /// Why something stays that should go.
     trouble: String,
 }
 
-/// Whether a base backup was finished or verified since. That is asked of these alone: the whole store has many names.
-async fn has_advanced(place: &Place, known: &CachedCatalog) -> bool {
-    for base in &known.unfinished {
+/// Whether a base backup or a dump was finished or verified since. That is asked of these alone: the whole store has many names.
+async fn has_advanced(place: &Place, CachedCatalog { listing, inventory, .. }: &CachedCatalog) -> bool {
+    // A directory still lists the names of expired backups.
+    let is_recent = |id: &&BaseId| id.time().is_some_and(|begun| Timestamp::now().duration_since(begun).as_hours() < 48);
+    let is_listed = |id: &BaseId| inventory.bases.iter().chain(&inventory.dumps).any(|base| base.id == id.to_string());
+    for base in listing.bases.iter().filter(is_recent).filter(|id| !is_listed(id)) {
         if place.manifest(base).await.is_ok() {
             return true;
         }
     }
-    let Some(base) = &known.unverified else { return false };
-    place.verification(base).await.is_ok_and(|verified| verified.is_some())
-}
-
-/// What all lives have, what may go of each, and why some of it stays.
-struct RetentionScan {
-    seen: Inventory,
-    expired: Vec<(Place, Expired)>,
-    trouble: String,
+    for dump in listing.dumps.iter().filter(is_recent).filter(|id| !is_listed(id)) {
+        if place.dumps().has(dump).await {
+            return true;
+        }
+    }
+    let unverified = inventory.bases.last().filter(|base| base.is_usable() && !base.verified);
+    let Some(base) = unverified.and_then(|base| base.id.parse().ok()) else { return false };
+    place.verification(&base).await.is_ok_and(|verified| verified.is_some())
 }
 
 /// The time by which backups grow old: a clock that leaps ahead removes none.
@@ -92,15 +97,11 @@ fn believed(now: Timestamp, begun: Timestamp, passed: Duration) -> Timestamp {
     now.min(begun.checked_add(passed + LEAP).unwrap_or(now))
 }
 
-fn not_looked_after(error: &Error) -> String {
-    format!("cannot apply retention to older backups: {error}")
-}
-
 // === impl Retention ===
 
 impl Retention {
     /// Call it within a [`tokio::task::LocalSet`].
-    pub(super) fn start(kept: RetentionScope, disposals: Disposals) -> Self {
+    pub(super) fn start(kept: Scope, disposals: Disposals) -> Self {
         let (tell, news) = watch::channel(RetentionReport::default());
         let again = Rc::new(Notify::new());
         let task = spawn_local(kept.look_after(disposals, tell, Rc::clone(&again)));
@@ -127,9 +128,9 @@ impl Drop for Retention {
     }
 }
 
-// === impl RetentionScope ===
+// === impl Scope ===
 
-impl RetentionScope {
+impl Scope {
     async fn look_after(self, mut disposals: Disposals, tell: watch::Sender<RetentionReport>, again: Rc<Notify>) {
         let (mut known, begun) = (None, (Timestamp::now(), Instant::now()));
         loop {
@@ -138,8 +139,10 @@ impl RetentionScope {
             let result = self.look(&mut known, &tell, now).await;
             let (is_readable, trouble) = (result.is_ok(), result.unwrap_or_else(|error| error.to_string()));
             // After a failed look, the alert must not wait for more requests to time out.
-            if let Some(scanned) = known.as_ref().map(|known| known.at).filter(|_| is_readable)
-                && Box::pin(disposals.step(&self, now, scanned >= looked)).await
+            if let Some(scanned) = known.as_ref().filter(|_| is_readable)
+                // A directory has no clock of its own that could confirm a jump.
+                && let now = if self.store.is_directory() { scanned.clock } else { now }
+                && Box::pin(disposals.step(&self, &scanned.owned, now, scanned.at >= looked)).await
             {
                 known = None;
                 let _repeated_soon = self.look(&mut known, &tell, now).await;
@@ -150,7 +153,7 @@ impl RetentionScope {
                 tracing::warn!("{trouble}");
             }
             tokio::select! {
-                () = sleep(LOOK) => {}
+                () = sleep(if self.store.is_directory() { LOOK_IN_DIRECTORY } else { LOOK }) => {}
                 () = again.notified() => known = None,
             }
         }
@@ -163,75 +166,31 @@ impl RetentionScope {
         tell: &watch::Sender<RetentionReport>,
         now: Timestamp,
     ) -> Result<String, Error> {
-        let at = Instant::now();
-        let place = Place::open(&self.store, &self.cluster, &self.founding);
-        let names = place.base_names().await?;
-        let drill = place.last_drill().await?;
-        if tell.send_if_modified(|news| std::mem::replace(&mut news.drill, drill.clone()) != drill) {
-            // It may have verified a base backup.
-            *known = None;
-        }
-        if let Some(known) = known.as_ref().filter(|known| known.names == names && known.at.elapsed() < READ)
+        let (at, place) = (Instant::now(), self.place(&self.founding));
+        let listing = Box::pin(self.listing(&place)).await?;
+        if let Some(known) = known.as_ref().filter(|known| known.listing == listing && known.at.elapsed() < known.valid_for)
             && !has_advanced(&place, known).await
         {
             return Ok(known.trouble.clone());
         }
-        let present = Life::read(place, names).await?;
-        let RetentionScan { seen, expired, mut trouble } = self.read(&present, now).await?;
+        let reads = || u32::try_from(self.store.requests().get + self.store.requests().list).unwrap_or(u32::MAX);
+        let (before, scan) = (reads(), Box::pin(self.scan(&listing.forks, now)).await?);
+        let (valid_for, inventory) =
+            ((READ_PER_REQUEST * (reads() - before)).clamp(READ[0], READ[1]), Arc::new(scan.inventory.clone()));
         // People need not wait until all is tidy.
-        tell.send_modify(|news| news.seen = Some((at, Arc::new(seen))));
-        for (place, expired) in &expired {
-            if let Err(error) = place.expire(expired).await {
-                trouble = format!("cannot delete expired backups: {error}");
-            }
-        }
-        let Life { names, bases, .. } = present;
-        let is_unfinished = |name: &&BaseId| bases.iter().all(|base| base.id != **name);
-        let unfinished = names.iter().filter(is_unfinished).cloned().collect();
-        let newest = bases.into_iter().max_by_key(|base| base.manifest.at);
-        let unverified = newest.filter(|base| base.verified.is_none()).map(|base| base.id);
-        *known = Some(CachedCatalog { names, unfinished, unverified, at, trouble: trouble.clone() });
+        tell.send_modify(|news| (news.seen, news.drill) = (Some((at, Arc::clone(&inventory))), listing.drill.clone()));
+        let failure = Box::pin(scan.expire(&self.backup)).await.err();
+        let trouble = failure.map(|error| format!("cannot delete expired backups: {error}")).unwrap_or_default();
+        let (owned, clock) = (scan.owned, scan.clock);
+        *known = Some(CachedCatalog { listing, inventory, owned, clock, at, valid_for, trouble: trouble.clone() });
         Ok(trouble)
     }
 
-    /// Reads one life after the other: this runs beside a server, in little memory.
-    async fn read(&self, present: &Life, now: Timestamp) -> Result<RetentionScan, Error> {
-        let (ended, mut trouble) = match self.ended().await {
-            Ok(ended) => (ended, String::new()),
-            Err(error) if error.may_pass() => return Err(error),
-            // What is damaged there must not hide the backups of the data that there are.
-            Err(error) => (Vec::new(), not_looked_after(&error)),
-        };
-        let spans = self.keep.spans(ended.iter().map(|(_, life)| life).chain([present]).flat_map(|life| &life.bases), now);
-        let (mut seen, mut expired) = (Inventory::default(), Vec::new());
-        for (founding, life) in ended {
-            match life.survey(&spans, false).await {
-                Ok((overview, gone)) => {
-                    seen.add(&founding, &overview, self);
-                    expired.push((life.place, gone));
-                }
-                Err(error) if error.may_pass() => return Err(error),
-                Err(error) => trouble = not_looked_after(&error),
-            }
-        }
-        let (overview, gone) = present.survey(&spans, true).await?;
-        seen.complete(&overview, self, now);
-        expired.push((present.place.clone(), gone));
-        Ok(RetentionScan { seen, expired, trouble })
-    }
-
-    /// The lives whose data the cluster had before, or had taken in and given back, by their names. Whoever else has its name sees to its own.
-    async fn ended(&self) -> Result<Vec<(String, Life)>, Error> {
-        let own = cluster_and_life(&self.founding).0;
-        let mut ended = Vec::new();
-        for founding in self.store.foundings(&self.cluster).await? {
-            if cluster_and_life(&founding.id).0 == own && founding.id != self.founding {
-                let place = Place::open(&self.store, &self.cluster, &founding.id);
-                let names = place.base_names().await?;
-                ended.push((founding.id, Life::read(place, names).await?));
-            }
-        }
-        Ok(ended)
+    async fn listing(&self, place: &Place) -> Result<Listing, Error> {
+        let (dumps, forks) = (place.dumps(), self.store.open_forks(&self.cluster, &self.founding));
+        let (bases, dumps, outcomes, forks, drill) =
+            tokio::try_join!(place.base_names(), dumps.names(), place.outcome_names(), forks, place.last_drill())?;
+        Ok(Listing { bases, dumps, outcomes, forks, drill })
     }
 }
 

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use regent_archive::{Reign, Serving};
+use regent_archive::Error;
 use regent_core::message::Role;
 use regent_node::clock;
 use regent_node::state::final_position::{self, FinalPosition};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Archive, primaries};
+use super::Archive;
 
 /// The limit of the upload when this process is exiting.
 pub(super) const UPLOAD: Duration = Duration::from_secs(20);
@@ -42,15 +42,14 @@ impl Archive {
         // A later primary archives these commits itself, and the local files may have been replaced since.
         let is_current = (&view.cluster_id, view.life) == (&end.cluster_id, end.life) && view.epoch <= end.epoch;
         if is_current {
-            let serving = Serving {
-                reign: Reign { generation: view.generation, epoch: end.epoch },
-                member: self.config.member.name.clone(),
-                held: end.position,
-                asked: clock::instant(end.at_ms).context("the final position has an invalid time")?,
-                appointed: primaries(&view),
-            };
-            self.upload(&view, &serving, serving.asked).await?;
-            tracing::info!(position = %serving.held, "Archived the last commit before the shutdown");
+            let at = clock::instant(end.at_ms).context("the final position has an invalid time")?;
+            let serving = self.serving(&view, end.epoch, end.position, at);
+            match self.upload(&view, &serving).await {
+                Ok(()) => tracing::info!(position = %serving.held, "Archived the last commit before the shutdown"),
+                // Without a lease, a successor cannot be told from another copy of the cluster.
+                Err(Error::Forked(_)) => tracing::warn!("Another primary writes to the archive: the last commits stay here"),
+                Err(error) => return Err(error.into()),
+            }
         }
         if let Err(error) = final_position::remove(self.config.exchange()) {
             tracing::debug!(%error, "Cannot remove the final position");

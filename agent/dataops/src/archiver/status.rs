@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use regent_archive::{Shipped, Store};
+use regent_core::Reason;
 use regent_core::backup::{BackupStatus, Requests};
 use regent_node::disk_reserve;
 use regent_node::state::backup_status;
@@ -38,6 +39,9 @@ pub(super) struct Status {
     log_error: String,
     /// Why the last base was not made here, and when it was begun: until anybody has made a later one.
     failed: Option<(String, Timestamp)>,
+    member: String,
+    interval_s: u64,
+    history: String,
     world_readable: bool,
     permission_check: Option<std::thread::JoinHandle<bool>>,
 }
@@ -59,6 +63,9 @@ struct RepositoryState {
     untried: Option<(String, Instant)>,
     /// What is wrong with the backup host.
     host: String,
+    problems: Vec<String>,
+    /// Something could be restored at an earlier reading.
+    was_restorable: bool,
 }
 
 /// Tells why backups cannot even begin.
@@ -67,8 +74,19 @@ pub(super) async fn record_failure(directory: &Path, why: &str) {
     let known = backup_status::read(directory).unwrap_or_default();
     let (stored, stored_ms, log_room) = (known.stored, known.stored_ms, known.log_room);
     let (trouble, at_ms) = (why.to_owned(), ms(Timestamp::now()));
-    let kept = known.kept;
-    let now = BackupStatus { archives: true, trouble, at_ms, stored, stored_ms, log_room, kept, ..BackupStatus::default() };
+    let (kept, member, history) = (known.kept, known.member, known.history);
+    let now = BackupStatus {
+        archives: true,
+        trouble,
+        at_ms,
+        stored,
+        stored_ms,
+        log_room,
+        kept,
+        member,
+        history,
+        ..BackupStatus::default()
+    };
     write(&directory.join(FILE), &now).await;
 }
 
@@ -105,9 +123,25 @@ impl Status {
             serves: false,
             log_error: String::new(),
             failed: None,
+            member: String::new(),
+            interval_s: 0,
+            history: known.history,
             world_readable: false,
             permission_check: None,
         }
+    }
+
+    pub(super) fn of_member(self, name: &str, interval_s: u64) -> Self {
+        Self { member: name.to_owned(), interval_s, ..self }
+    }
+
+    pub(super) fn writes_to(&mut self, history: String) {
+        self.history = history;
+    }
+
+    /// The end of the archive, as this member last knew it.
+    pub(super) fn archive_end(&self) -> Option<Timestamp> {
+        regent_node::clock::instant(self.now.stored_ms?)
     }
 
     /// This member is not primary: another process stores the log.
@@ -154,7 +188,7 @@ impl Status {
         if let Some(ended) = self.permission_check.take_if(|check| check.is_finished()) {
             self.world_readable = ended.join().unwrap_or(false);
         }
-        if self.permission_check.is_none() && self.asked.url().starts_with("file://") {
+        if self.permission_check.is_none() && self.asked.is_directory() {
             let (store, cluster) = (self.asked.clone(), cluster.to_owned());
             self.permission_check = std::thread::Builder::new().spawn(move || store.is_world_readable(&cluster)).ok();
         }
@@ -185,14 +219,19 @@ impl Status {
             let now = &mut self.now;
             (now.bases, now.stored_bytes) = (seen.bases.clone(), seen.stored_bytes);
             (now.planned, now.made, now.gaps) = (seen.planned, seen.made, seen.gaps);
+            (now.dumps, now.scrub_ms, now.damaged) = (seen.dumps.clone(), seen.scrub_ms, seen.damage.len() as u64);
+            (now.base_due_ms, now.verification_due_ms) = (seen.base_due_ms, seen.verification_due_ms);
             let store = &mut self.store;
+            seen.problems.iter().filter(|new| !store.problems.contains(new)).for_each(|new| tracing::warn!("{new}"));
+            store.problems.clone_from(&seen.problems);
+            store.was_restorable |= !seen.own.is_empty();
             store.read = Some(begun);
             (store.own, store.older) = (seen.own.clone(), seen.older.clone());
             if store.untried.as_ref().is_none_or(|(words, _)| *words != seen.untried) {
                 store.untried = Some((seen.untried.clone(), begun));
             }
             store.follows = seen.follows && store.gap.is_none_or(|gap| gap < begun);
-            now.needs_base = !store.follows;
+            now.needs_base = !store.follows || seen.wants_base;
         }
         self.extend();
         self.say();
@@ -229,23 +268,23 @@ impl Status {
         let store = if self.log_error.is_empty() { self.store.trouble.as_str() } else { "" };
         let untried = self.store.untried.as_ref().filter(|(_, since)| since.elapsed() >= TRIED);
         self.failed.take_if(|(_, begun)| has_base_since(&self.now, *begun));
-        let failed = self.failed.as_ref().map_or("", |(why, _)| why.as_str());
+        let problems = self.store.problems.join("; ");
+        let failed = self.failed.as_ref().filter(|(why, _)| !problems.contains(why)).map_or("", |(why, _)| why.as_str());
         let drill = self.now.drill.as_ref().filter(|drill| !drill.error.is_empty());
         let drill = drill
             .map(|drill| format!("the last restore or drill failed on {}: {}", drill.member, drill.error))
             .unwrap_or_default();
-        let gap = if self.now.needs_base && self.now.newest().is_some() {
-            "the archived log has a gap: later writes cannot be restored until the next base backup"
-        } else {
-            ""
-        };
+        let is_lost = self.store.was_restorable && self.store.own.is_empty();
+        let lost =
+            if is_lost { Reason::NoBaseBackup.tag("the repository no longer has a usable base backup") } else { String::new() };
         let all = [
             self.log_error.as_str(),
             failed,
+            &problems,
             &self.store.host,
             store,
             &drill,
-            gap,
+            &lost,
             untried.map_or("", |(words, _)| words.as_str()),
         ];
         let said: Vec<&str> = all.into_iter().filter(|words| !words.is_empty()).collect();
@@ -260,6 +299,7 @@ impl Status {
     pub(super) async fn write(&mut self) {
         self.now.requests = self.asked.requests().and(self.others);
         self.now.at_ms = ms(Timestamp::now());
+        (self.now.member, self.now.history, self.now.interval_s) = (self.member.clone(), self.history.clone(), self.interval_s);
         self.now.world_readable = self.world_readable;
         self.now.kept = restore::keeps(&self.data);
         self.now.log_room = disk_reserve::free(&self.log).ok();

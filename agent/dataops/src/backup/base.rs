@@ -24,7 +24,7 @@ use regent_sys::fs;
 use super::copy_limits::Limited;
 use super::donor::CopyDonor;
 use super::heartbeat::Heartbeat;
-use super::start_time::held_at;
+use super::start_time::manifest_at;
 use crate::free_space::SpaceBudget;
 use crate::progress::ProgressReport;
 use crate::scratch;
@@ -73,7 +73,7 @@ pub(crate) async fn make(config: &Config, me: MemberId, donor: &Donor, place: &P
 }
 
 /// Copies the donor's data to where the server has its own. Nothing was started on them yet.
-async fn bring(
+pub(super) async fn bring(
     server: &TemporaryServer,
     (config, me): (&Config, MemberId),
     donor: &Donor,
@@ -107,18 +107,18 @@ async fn check_and_store(
     let tables = alone.read_all(LONG).await.context("the copy cannot be read")?;
     let status = engine.status(SHORT).await?;
     let invalid_databases = alone.invalid_databases(SHORT).await?;
-    let (at, stopped) = tokio::join!(held_at(config, &status.position), server.stop());
-    let at = at?;
+    let (dated, stopped) = tokio::join!(manifest_at(config, status.position), server.stop());
+    let dated = dated?;
     stopped?;
+    super::keyring::add(config, scratch, place.is_encrypted())?;
     phase.done(&format!("{tables} tables read"));
     let manifest = Manifest {
         server_version: status.version,
         system_id: status.system_id,
-        member: config.member.name.clone(),
         settings: Some(super::parameters::recorded(config)),
         invalid_databases,
         checked: vec!["started".to_owned(), format!("{tables} tables read"), "stopped".to_owned()],
-        ..Manifest::new(engine.kind(), status.position, at)
+        ..dated
     };
     let phase = ProgressReport::new("uploading the backup");
     let told = &|progress| {

@@ -3,8 +3,9 @@
 
 use std::path::Path;
 
-use regent_archive::Store;
+use regent_archive::{Place, Store, Task};
 use regent_core::backup::Requests;
+use regent_node::config::Config;
 use regent_sys::file::write_shared;
 use regent_sys::fs;
 
@@ -31,11 +32,20 @@ pub(crate) fn take(beside: &Path) -> Requests {
 
 /// Leaves why a backup has failed, in the same folder.
 pub(crate) fn leave_failure(directory: &Path, error: &anyhow::Error) {
-    let line = format!("{error:#}").split_whitespace().collect::<Vec<_>>().join(" ");
-    let told: String = line.chars().take(TOLD).collect();
-    if let Err(error) = write_shared(&directory.join(FAILURE), told.as_bytes()) {
+    if let Err(error) = write_shared(&directory.join(FAILURE), one_line(error).as_bytes()) {
         tracing::debug!(%error, "Cannot report the backup failure to the archiver");
     }
+}
+
+/// Records the end of a run in the repository, where the primary's status finds it.
+pub(crate) async fn record(place: &Place, task: Task, config: &Config, error: Option<&anyhow::Error>) {
+    if let Err(error) = place.record_run(task, &config.member.name, error.map(one_line)).await {
+        tracing::warn!(%error, "The backup status will not show how this {} ended", task.name());
+    }
+}
+
+fn one_line(error: &anyhow::Error) -> String {
+    format!("{error:#}").split_whitespace().collect::<Vec<_>>().join(" ").chars().take(TOLD).collect()
 }
 
 /// Takes that, once.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use jiff::Timestamp;
-use regent_archive::{Agent, has};
+use regent_archive::{Agent, Manifest, has};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{MemberId, Position};
 use regent_node::clock::instant;
@@ -32,11 +32,23 @@ enum PositionCheck {
     Nobody,
 }
 
+/// The part of a manifest that says when and by whom a copy at `position` was taken.
+pub(super) async fn manifest_at(config: &Config, position: Position) -> anyhow::Result<Manifest> {
+    let at = held_at(config, &position).await?;
+    let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await.ok();
+    Ok(Manifest {
+        member: config.member.name.clone(),
+        promotion: view.and_then(|view| crate::archiver::primary::promotions(&view).next_back()),
+        schedule: config.backup.as_ref().map(|backup| backup.at.clone().unwrap_or_default()),
+        ..Manifest::new(config.engine, position, at)
+    })
+}
+
 /// An instant at which the primary surely held all of `position`.
 ///
 /// # Errors
 /// It does not, after a long time: nobody could go on from such a copy. Or its agent does not tell.
-pub(crate) async fn held_at(config: &Config, position: &Position) -> anyhow::Result<Timestamp> {
+async fn held_at(config: &Config, position: &Position) -> anyhow::Result<Timestamp> {
     let agent = Agent::new(config.listen.host, config.listen.api)?;
     // Where a new primary's clock is behind, the store counts on from the old one's.
     let known = backup_status::read(config.exchange()).and_then(|told| instant(told.stored_ms?)).unwrap_or(Timestamp::UNIX_EPOCH);

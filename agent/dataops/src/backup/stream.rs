@@ -21,7 +21,7 @@ use regent_node::config::Config;
 use tokio::task::spawn_blocking;
 
 use super::heartbeat::Heartbeat;
-use super::start_time::held_at;
+use super::start_time::manifest_at;
 use crate::progress::ProgressReport;
 
 /// For one query.
@@ -69,17 +69,16 @@ async fn read(config: &Config, me: MemberId, sink: Sink) -> anyhow::Result<Manif
         EngineKind::Mysql => bail!("MySQL cannot stream a backup: set `backup.method: copy`"),
     };
     let finished = spawn_blocking(move || sink.finish());
-    let at = held_at(config, &streamed.position).await?;
+    let dated = manifest_at(config, streamed.position).await?;
     finished.await??;
     Ok(Manifest {
         server_version: streamed.server.version,
         system_id: streamed.server.system_id,
-        member: config.member.name.clone(),
         settings: Some(super::parameters::recorded(config)),
         invalid_databases: streamed.invalid_databases,
         checked: streamed.has_checksums.then(|| "page checksums".to_owned()).into_iter().collect(),
         streamed: true,
-        ..Manifest::new(config.engine, streamed.position, at)
+        ..dated
     })
 }
 

@@ -13,7 +13,7 @@ use regent_node::config::Config;
 use serde::Serialize;
 
 use super::made;
-use super::plan::RestorePlan;
+use super::plan::{RestorePlan, Unrestorable};
 use super::temporary::{self, Cancelled};
 use crate::scratch;
 
@@ -42,6 +42,11 @@ pub(super) struct Report {
 /// Restores everything that was archived, reads every table, and removes the copy. Records the outcome.
 pub(super) async fn run(config: &Config, me: MemberId, choice: &RestorePlan) -> anyhow::Result<Report> {
     let _claim = scratch::Claim::take(config, scratch::DRILL)?;
+    if !choice.shortfalls.is_empty() {
+        let error = anyhow::anyhow!("the newest backup and log cannot be restored: {}", choice.shortfalls.join("; "));
+        record_unplanned(&choice.place, &config.member.name, &error).await;
+        return Err(error);
+    }
     let (began, password) = (Instant::now(), made(config, me)?);
     let drilled = temporary::with_restored((config, me), scratch::DRILL, (choice, &password), async |server, restored| {
         let took = began.elapsed();
@@ -71,10 +76,24 @@ pub(super) async fn run(config: &Config, me: MemberId, choice: &RestorePlan) -> 
         Err(error) if error.is::<Cancelled>() => Err(error),
         Err(error) => {
             let error = if Reason::NotEnoughSpace.is_in(&format!("{error:#}")) { error.context(NO_SPACE) } else { error };
+            let is_damage =
+                super::target::damage_in(&error).is_some_and(|damage| damage.is_data() && !damage.needs_another_key());
+            let error = if is_damage { error.context(Reason::BackupDamaged.tag("the backup is damaged")) } else { error };
             record_failure(&choice.place, outcome(config, choice, began.elapsed()), &error).await;
             Err(error)
         }
     }
+}
+
+/// Records that a drill found nothing to restore. Other errors of its planning say nothing about the backups.
+pub(super) async fn record_refusal(member: &str, error: &anyhow::Error) {
+    if let Some(Unrestorable { place: Some(place), .. }) = error.downcast_ref() {
+        record_unplanned(place, member, error).await;
+    }
+}
+
+async fn record_unplanned(place: &Place, member: &str, error: &anyhow::Error) {
+    record_failure(place, Drill { at_ms: clock::wall_ms(), member: member.to_owned(), ..Drill::default() }, error).await;
 }
 
 /// The outcome comes last, because it makes the primary's archiver read the catalog again.

@@ -15,10 +15,10 @@ use regent_node::server::temporary::TemporaryServer;
 use regent_sys::file::with_suffix;
 use regent_sys::fs;
 
-use super::TargetArgs;
 use super::plan::RestorePlan;
 use super::rollback::BEFORE;
 use super::target::{Target, check_program, see_room};
+use super::{Args, TargetArgs};
 use crate::free_space::SpaceBudget;
 use crate::scratch::{clear, sweep};
 
@@ -55,13 +55,13 @@ pub(super) async fn make(
     me: MemberId,
     choice: &mut RestorePlan,
     made: &Secret,
-    dry_run: bool,
+    args: &Args,
 ) -> anyhow::Result<()> {
     see_fit(config)?;
     let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
     let ready = ready_place(data);
     let room = SpaceBudget::of(&ready, &[data])?;
-    if dry_run {
+    if args.dry_run {
         see_room(&room, choice)?;
         check_program(config, &choice.base.manifest.server_version)?;
         // `regentctl restore` begins with a dry run, and an earlier failure must not forbid another attempt.
@@ -76,7 +76,7 @@ pub(super) async fn make(
     choice.above = held.and_then(Position::timeline).map_or(0, |timeline| timeline.saturating_add(LEFT_OUT));
     forget(config, me).await?;
     see_room(&room, choice)?;
-    let held = Target::scratch(&ready, room).restore(config, me, choice, made).await?.report();
+    let held = Target::scratch(&ready, room).holding_events(args.hold_events).restore(config, me, choice, made).await?.report();
     sweep(&ready, data);
     println!("Ready and verified: the restored copy is at position {held}.");
     Ok(())

@@ -201,13 +201,18 @@ async fn fill(
     server.stop().await?;
     let store = Store::open(&args.store.settings(config)?)?;
     let cluster = args.from.as_deref().unwrap_or(&begun.mark.cluster);
+    if args.founding.is_none() {
+        let kept = crate::repository::forks::kept(&store, cluster, &begun.mark.founding).await?;
+        let why = format!("the snapshot's backup history was abandoned for the fork {kept}: select a history with --founding");
+        anyhow::ensure!(kept == begun.mark.founding, regent_core::Reason::BackupForked.tag(why));
+    }
     let place = Place::open(&store, cluster, args.founding.as_deref().unwrap_or(&begun.mark.founding));
     let plan = place.plan_from(copy.base(&begun.mark)?, &wish).await??;
     let teller = ProgressReport::new("downloading the log");
     let folder = with_suffix(data, ".log");
     remove(&folder)?;
     space_check::see(data, plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum())?;
-    let log = place.fetch_log(&plan, &folder, &|progress| teller.tell(progress)).await?;
+    let log = place.fetch_log_after(data, &plan, &folder, &|progress| teller.tell(progress)).await?;
     teller.done(&format!("files: {}", log.files.len()));
     begun.aim(&config.directory, &log.reaches)?;
     let handover = replay::lay(&log, data).await?;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use regent_archive::Log;
+use regent_archive::{Damage, Log};
 use regent_core::versions::Version;
 use regent_core::{EngineKind, MemberId, Reason};
 use regent_engine::Secret;
@@ -107,6 +107,10 @@ impl Target {
         }
     }
 
+    pub(super) fn holding_events(self, hold_events: bool) -> Self {
+        Self { hold_events, ..self }
+    }
+
     /// Restores, and returns what the server holds then; it is stopped.
     ///
     /// # Errors
@@ -164,6 +168,7 @@ impl Target {
         let began = Instant::now();
         let (log, handover) = recorded(config, choice, began, self.download(choice).await).await?;
         let download = began.elapsed();
+        crate::backup::keyring::install(config, &self.data)?;
         tablespace_mapping::check_known(&self.data, &self.mappings)?;
         if let Some(alone) = server.engine().alone() {
             if choice.base.manifest.streamed && config.engine == EngineKind::Mariadb {
@@ -194,7 +199,7 @@ impl Target {
         teller.done(&format!("{} MiB", manifest.bytes >> 20));
         let teller = ProgressReport::new("downloading the log");
         let told = |progress| teller.tell(progress);
-        let fetched = async { place.fetch_log(plan, &self.log, &told).await.map_err(anyhow::Error::from) };
+        let fetched = async { place.fetch_log_after(&self.data, plan, &self.log, &told).await.map_err(anyhow::Error::from) };
         let mut log = self.guard(Box::pin(fetched)).await?;
         teller.done(&format!("files: {}", log.files.len()));
         if manifest.streamed {
@@ -220,13 +225,20 @@ impl Target {
 
 /// A backup that fails to restore must not go on counting as restorable.
 async fn recorded<T>(config: &Config, choice: &RestorePlan, began: Instant, result: anyhow::Result<T>) -> anyhow::Result<T> {
-    // A wrong request says nothing about the backups.
-    if let Err(error) = &result
-        && !matches!(error.downcast_ref(), Some(regent_archive::Error::Invalid(_)))
-    {
-        drill::record_failure(&choice.place, drill::outcome(config, choice, began.elapsed()), error).await;
+    let Err(error) = &result else { return result };
+    match damage_in(error).filter(Damage::is_data) {
+        // The restore goes on with another backup. Whoever restores may have read access only.
+        Some(damage) => _ = choice.place.record_damage(&damage).await,
+        // A wrong request says nothing about the backups.
+        None if matches!(error.downcast_ref(), Some(regent_archive::Error::Invalid(_))) => {}
+        None => drill::record_failure(&choice.place, drill::outcome(config, choice, began.elapsed()), error).await,
     }
     result
+}
+
+/// The object of the repository that caused the error.
+pub(super) fn damage_in(error: &anyhow::Error) -> Option<Damage> {
+    Damage::of(error.downcast_ref()?)
 }
 
 /// The data directory is whole, or it is empty again: what a restore that failed has left is worth nothing, and takes room.

@@ -16,7 +16,7 @@ use crate::server_cache::modest;
 
 #[derive(Debug, thiserror::Error)]
 #[error("cancelled by a signal")]
-pub(super) struct Cancelled;
+pub(crate) struct Cancelled;
 
 /// Restores into the scratch directory with this `end`, and runs `work` on a server there. Removes the copy whatever happens.
 pub(super) async fn with_restored<T>(
@@ -45,7 +45,7 @@ pub(super) async fn with_restored<T>(
     done.and_then(|done| removed.map(|()| done))
 }
 
-async fn cancellable<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+pub(crate) async fn cancellable<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     tokio::select! {
         biased;

@@ -13,7 +13,7 @@ use regent_node::config::Config;
 use regent_sys::fs::{self, Permissions};
 use serde_json::json;
 
-use super::plan::RestorePlan;
+use super::plan::{Request, RestorePlan};
 use super::{drill, target};
 use crate::command::{StoreArgs, block_on};
 
@@ -68,7 +68,12 @@ async fn verify(args: &Args) -> anyhow::Result<()> {
     let began = Instant::now();
     let store = Store::open(&args.store.given().context("--store is required")?)?.with_limits(Limits::new(args.threads, None));
     let whose = args.backup_history.clone().map_or(Whose::Named, Whose::Founding);
-    let choice = RestorePlan::make(&store, &args.cluster, &whose, (&Wish::Latest, false)).await?;
+    let choice = RestorePlan::make(&store, &args.cluster, &whose, &Request::of(Wish::Latest)).await;
+    // A wrong key on the command line says nothing about the backups.
+    if let Some(error) = choice.as_ref().err().filter(|error| !Reason::BackupKeyInvalid.is_in(&error.to_string())) {
+        drill::record_refusal(&host_name(), error).await;
+    }
+    let choice = choice?;
     let plan_ms = began.elapsed().as_millis();
     // Not in `scratch`: socket paths must be short.
     let run_dir = tempfile::Builder::new().prefix("regent-").tempdir().context("cannot create a directory: set TMPDIR")?;
@@ -110,11 +115,10 @@ impl Args {
         let [scratch, run_dir, password] = [scratch, run_dir, password].map(Path::to_string_lossy);
         let mut settings: BTreeMap<String, String> = manifest.settings.clone().unwrap_or_default();
         settings.extend(self.set.iter().cloned());
-        let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let config = json!({
             "cluster": self.cluster,
             "engine": manifest.engine,
-            "member": { "name": host.trim() },
+            "member": { "name": host_name() },
             "directory": scratch,
             "listen": { "host": "127.0.0.1", "peer": 0, "api": 0, "read_write": 0 },
             "tls": { "development": run_dir },
@@ -133,6 +137,10 @@ impl Args {
         });
         Ok(serde_json::from_value(config)?)
     }
+}
+
+fn host_name() -> String {
+    fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
 fn parse_setting(text: &str) -> Result<(String, String), &'static str> {

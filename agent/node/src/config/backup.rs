@@ -38,6 +38,15 @@ pub struct Backup {
     /// 30 minutes after the first base backup, then an hour before a base backup. Default: at most daily.
     #[serde(default)]
     pub drill_at: Option<String>,
+    /// [Scrub](../backup/repository.md#scrub) schedule in the format of `at`, or `"off"`. Default: 7 days after the last scrub.
+    #[serde(default)]
+    pub scrub_at: Option<String>,
+    /// MiB per second that a scrub downloads. Default: `32`.
+    #[serde(default)]
+    pub scrub_rate_mb: Option<u32>,
+    /// [Logical dump](../backup/dumps.md) schedule in the format of `at`, or `"off"`. Default: `"off"`.
+    #[serde(default)]
+    pub dump_at: Option<String>,
     /// Directory for temporary copies. Put it on another volume to save space on the data volume. The server's user must be able
     /// to write to it. Default: next to the data directory.
     #[serde(default)]
@@ -107,6 +116,7 @@ impl Backup {
             (self.full_every_days.is_none_or(|days| (1..=365).contains(&days)), "full_every_days: must be from 1 to 365"),
             (self.threads.is_none_or(|threads| (1..=64).contains(&threads)), "threads: must be from 1 to 64"),
             (self.max_rate_mb != Some(0), "max_rate_mb: must be at least 1; omit it for no limit"),
+            (self.scrub_rate_mb != Some(0), "scrub_rate_mb: must be at least 1"),
             (self.replay_cache_mb.is_none_or(|cache| cache >= 32), "replay_cache_mb: must be at least 32"),
             (
                 self.method == Method::Copy || engine != EngineKind::Mysql,
@@ -140,8 +150,9 @@ impl Backup {
             return Err(format!("backup.scratch: {} is not an absolute path of a directory", folder.display()));
         }
         Schedule::read(self.at.as_deref(), cluster).map_err(|error| format!("backup.at: {error}"))?;
-        Schedule::read(self.drill_at.as_deref().filter(|at| *at != "off"), cluster)
-            .map_err(|error| format!("backup.drill_at: {error}"))?;
+        for (key, at) in [("drill_at", &self.drill_at), ("scrub_at", &self.scrub_at), ("dump_at", &self.dump_at)] {
+            Schedule::read(at.as_deref().filter(|at| *at != "off"), cluster).map_err(|error| format!("backup.{key}: {error}"))?;
+        }
         Ok(())
     }
 }

@@ -8,7 +8,7 @@
 //! The thread that opens the server must outlive it, because the supervisor is bound to that thread.
 
 mod isolation;
-mod keyring;
+pub mod keyring;
 mod tablespaces;
 
 use std::collections::VecDeque;

@@ -10,6 +10,8 @@ use super::exchange;
 pub const FILE: &str = "backup.json";
 /// Whoever wants a backup now makes this file.
 pub const WANTED: &str = "backup.wanted";
+/// A command that has changed the repository makes this file, so that the archiver reads it again.
+pub const RESCAN: &str = "backup.rescan";
 /// Left for the agent ([`super::exchange`]): how the last rehearsal went.
 pub const REHEARSAL: &str = "upgrade.json";
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use regent_core::backup::RestoreWish;
+use regent_core::backup::{RestoreOptions, RestoreWish};
 use regent_sys::file::write_shared;
 use regent_sys::fs;
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,8 @@ pub struct RestoreRequest {
     /// Out of these backups; `None`: the cluster's own.
     #[serde(default)]
     pub founding: Option<String>,
+    #[serde(default)]
+    pub options: RestoreOptions,
     pub dry_run: bool,
     /// PostgreSQL: the identity of the cluster's database.
     pub system_id: String,
@@ -54,7 +56,10 @@ impl RestoreRequest {
         };
         let founding = self.founding.as_ref().map(|founding| format!("--founding={founding}"));
         let system = (!self.system_id.is_empty()).then(|| format!("--system-id={}", self.system_id));
-        [wish].into_iter().chain(founding).chain(system).chain(self.dry_run.then(|| "--dry-run".to_owned())).collect()
+        let backup = self.options.backup.as_ref().map(|backup| format!("--backup={backup}"));
+        let flags = [(self.options.hold_events, "--hold-events"), (self.dry_run, "--dry-run")];
+        let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
+        [wish].into_iter().chain(founding).chain(backup).chain(system).chain(flags).collect()
     }
 
     /// Asks the archive process for it. Blocks.

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use regent_api::ActError;
-use regent_core::backup::{RestoreStatus, RestoreWish, UpgradeStep};
+use regent_core::backup::{RestoreOptions, RestoreStatus, RestoreWish, UpgradeStep};
 use regent_core::restore::{self, Next, Swap, Ticket};
 use regent_core::state::{Applied, Command, Phase};
 use regent_core::view::ClusterView;
@@ -113,14 +113,16 @@ pub(crate) fn told(home: &Path, exchange: &Path) -> Option<RestoreStatus> {
 pub(crate) async fn ask(
     preflight: &Preflight,
     cluster: &ClusterView,
-    (wish, founding): (&RestoreWish, Option<String>),
+    (wish, founding, options): (&RestoreWish, Option<String>, RestoreOptions),
     dry_run: bool,
 ) -> Result<Value, ActError> {
     let shared = &preflight.shared;
     let ends = matches!(wish, RestoreWish::Undo | RestoreWish::Done);
-    if founding.is_some() && (ends || matches!(wish, RestoreWish::Upgrade(_))) {
+    if (founding.is_some() || options != RestoreOptions::default()) && (ends || matches!(wish, RestoreWish::Upgrade(_))) {
         return Err(ActError::Invalid(
-            "--done, --undo and an upgrade do not read the backup repository: omit --backup-history (--founding)".to_owned(),
+            "--done, --undo and an upgrade do not read the backup repository: omit --backup-history (--founding), --backup and \
+             --hold-events"
+                .to_owned(),
         ));
     }
     if ends && dry_run {
@@ -131,8 +133,15 @@ pub(crate) async fn ask(
         Some(_) => return Err(ActError::Conflict("a restore is under way: GET /restore shows its progress".to_owned())),
         None => see_able(shared, cluster, wish)?,
     }
+    // An archiver of an earlier release names no member, and would ignore the options.
+    if options != RestoreOptions::default()
+        && backup_status::read(&shared.exchange).is_some_and(|status| status.member.is_empty())
+    {
+        return Err(ActError::Conflict("this `regent archive` is too old for --backup and --hold-events: restart it".to_owned()));
+    }
     upgrade::see_able(shared, cluster, wish)?;
-    let checks = RestoreRequest { founding: founding.clone(), ..wanted(shared, Some(wish.clone()), !ends) };
+    let checks =
+        RestoreRequest { founding: founding.clone(), options: options.clone(), ..wanted(shared, Some(wish.clone()), !ends) };
     let said = match run(shared, &checks).await {
         // It goes on by itself, and what it removes is out of reach already.
         Err(ActError::Unavailable(_)) if *wish == RestoreWish::Done => "deleting the pre-restore data".to_owned(),
@@ -141,7 +150,7 @@ pub(crate) async fn ask(
     if dry_run || *wish == RestoreWish::Done {
         return Ok(json!({ "message": said }));
     }
-    let wanted = RestoreRequest { founding, ..wanted(shared, Some(wish.clone()), false) };
+    let wanted = RestoreRequest { founding, options, ..wanted(shared, Some(wish.clone()), false) };
     let back = *wish == RestoreWish::Undo;
     let (limit_s, rehearses) = (upgrade::limit_s(shared, wish), *wish == RestoreWish::Upgrade(UpgradeStep::Rehearse));
     let step = Step { id: wanted.id, wish: words(wish), back, limit_s, rehearses, ..Step::default() };
@@ -157,7 +166,14 @@ pub(crate) async fn ask(
 }
 
 pub(crate) fn wanted(shared: &Shared, to: Option<RestoreWish>, dry_run: bool) -> RestoreRequest {
-    RestoreRequest { id: regent_node::random::number(), to, founding: None, dry_run, system_id: state(shared).system_id.clone() }
+    RestoreRequest {
+        id: regent_node::random::number(),
+        to,
+        founding: None,
+        options: RestoreOptions::default(),
+        dry_run,
+        system_id: state(shared).system_id.clone(),
+    }
 }
 
 /// What an agent before this one has begun goes on.

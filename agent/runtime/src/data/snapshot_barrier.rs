@@ -6,13 +6,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use regent_api::{ActError, Cut};
-use regent_archive::founding_id;
 use regent_core::Position;
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::view::ClusterView;
 use regent_engine::Fault;
 use regent_engine::traits::DatabaseEngine;
 use regent_node::clock;
+use regent_node::state::backup_history;
 use regent_node::state::snapshot_marks::{FILES, Mark};
 use regent_supervisor::protocol::{Ask, FileContent};
 use serde_json::{Value, json};
@@ -94,7 +94,7 @@ pub(crate) async fn ask(shared: &Arc<Shared>, cluster: &ClusterView, wish: &Cut)
         count: 0,
         at_ms: 0,
         cluster: cluster.name.clone(),
-        founding: founding_id(&cluster.cluster_id, cluster.life),
+        founding: backup_history::current(&shared.exchange, &cluster.cluster_id, cluster.life),
         version: me.map(|me| me.version.clone()).unwrap_or_default(),
         held,
     };

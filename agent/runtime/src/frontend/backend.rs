@@ -272,9 +272,9 @@ impl Backend for AgentBackend {
             Action::Cut(wish) => snapshot_barrier::ask(&self.shared, &self.cluster_now().await, &wish).await,
             Action::Backup => self.backup().await,
             Action::Renew(wish) => user_accounts::renew(&self.shared, &wish).await,
-            Action::Restore { wish, founding, dry_run } => {
+            Action::Restore { wish, founding, options, dry_run } => {
                 let cluster = self.told_cluster().await;
-                restore::ask(&self.preflight, &cluster, (&wish, founding), dry_run).await
+                restore::ask(&self.preflight, &cluster, (&wish, founding, options), dry_run).await
             }
             Action::Recover { member, lost, dry_run } => self.recover(member, lost, dry_run).await,
             Action::Remove { member, force, dry_run } => self.remove(member, force, dry_run).await,

@@ -121,7 +121,10 @@ impl History {
 
     async fn begin(&self, follows: Option<(Reign, u64)>) {
         let (reign, position) = (self.reign(), self.position(self.written));
-        self.place.begin_epoch(&Began { reign, position, at: at(self.clock), member: reign.to_string(), follows }).await.unwrap();
+        self.place
+            .begin_epoch(&Began { reign, position, at: at(self.clock), member: reign.to_string(), follows, promoted_ms: None })
+            .await
+            .unwrap();
     }
 
     async fn archive(&mut self, writes: u64) {
@@ -140,6 +143,8 @@ impl History {
             ended: vec![(id, id)],
             last: None,
             stored: self.number,
+            standalone: false,
+            starts: None,
         };
         let server = self.epochs.last().unwrap().0;
         self.times.push(at(self.clock));

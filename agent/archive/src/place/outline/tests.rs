@@ -118,7 +118,56 @@ async fn a_piece_that_is_deleted_during_planning_fails_the_plan() {
     history.run(&[Step::Failover(2, 0, 0), Step::Archive(1, 1, 1)]).await;
     let mut outline = history.place.outline().await.unwrap();
     history.place.store.delete(&second).await.unwrap();
-    assert!(outline.answer(founding(&history), &Wish::Latest).await.unwrap_err().to_string().contains("try again"));
+    assert!(outline.answer(founding(&history), &Wish::Latest).await.unwrap().found.unwrap_err().why.contains(&second));
+}
+
+#[tokio::test]
+async fn a_lost_index_costs_no_target() {
+    for first in [1, 41, 97] {
+        let history = history(EngineKind::Mysql, &[Step::Base(0), Step::Archive(100, 1, 1)]).await;
+        save(&history).await;
+        history.place.store.delete(&name::index(history.reign(), first, first + 3)).await.unwrap();
+        assert_eq!(answer(&history, &Wish::Latest).await.found.unwrap().0.pieces.len(), 100);
+    }
+}
+
+#[tokio::test]
+async fn damage_in_a_summarized_piece_ends_the_window_just_before_it() {
+    let steps = [Step::Base(0), Step::Archive(100, 1, 1), Step::Base(0), Step::Archive(100, 1, 1)];
+    let history = history(EngineKind::Postgres, &steps).await;
+    save(&history).await;
+    history.place.assume(&[crate::Damage::new(&name::piece(history.reign(), 50), "bit rot")]);
+    let window = history.place.outline().await.unwrap().overview().window;
+    assert_eq!(Vec::from_iter(window.iter().map(|span| span.to)), [at(9049), at(9200)]);
+}
+
+#[tokio::test]
+async fn retention_keeps_what_a_repair_or_a_fallback_needs() {
+    const DAY: i64 = 86_400;
+    let day = [Step::Base(0), Step::Archive(24, 1, 3600)];
+    let history = history(EngineKind::Postgres, &day.repeat(4)).await;
+    let names = history.place.base_names().await.unwrap();
+    let expired = async |days, damaged: Option<String>| {
+        let life = Life::read(history.place.reopened(), names.clone()).await.unwrap();
+        life.place.assume(&Vec::from_iter(damaged.map(|object| crate::Damage::new(&object, "bit rot"))));
+        life.survey(&Keep { days, weeks: 0, months: 0 }.spans(&life.bases, at(9001 + 4 * DAY)), true).await.unwrap().1
+    };
+    assert_eq!(expired(1, None).await.bases, names[..3]);
+    assert_eq!(expired(1, Some(name::part(&names[3], 0))).await.bases, names[..2]);
+    history.place.store.delete(&name::manifest(&names[0])).await.unwrap();
+    history.place.store.put(&name::manifest(&names[0]), "").await.unwrap();
+    assert_eq!(expired(7, None).await, Expired::default());
+}
+
+#[tokio::test]
+async fn a_jump_of_the_clock_ages_no_backup_until_it_has_left_the_window() {
+    const DAY: i64 = 86_400;
+    let mut history = history(EngineKind::Mysql, &[Step::Archive(50, 1, 0), Step::ClockBack(-40 * DAY)]).await;
+    for (days, aged) in [(0, 0), (6, 6), (2, 48)] {
+        history.run(&[Step::Archive(1, 1, 0), Step::Archive(24 * days, 1, 3600)]).await;
+        let clock = history.place.outline().await.unwrap().retention_clock(&Keep::default(), *history.times.last().unwrap());
+        assert_eq!(clock, at(9000 + aged * DAY));
+    }
 }
 
 #[tokio::test]

@@ -90,7 +90,9 @@ export interface BackupStatus {
     verified: boolean;
     encrypted: boolean;
     founding?: string;
+    unusable?: string;
   }[];
+  interval_s?: number;
   stored_bytes: number;
   gaps: number;
   doing: string;

@@ -17,7 +17,7 @@ export function restorableSpans(status: BackupStatus) {
 
 export function backupProblem(status: BackupStatus, now: number): string {
   const archiver = mode.kubernetes ? "the container `regent-archive`" : "`regent archive`";
-  if (now - status.at_ms > ARCHIVER_SILENT_MS)
+  if (now - status.at_ms > ARCHIVER_SILENT_MS + 1000 * (status.interval_s ?? 0))
     return `${archiver} last reported ${ago(status.at_ms, now)}. Check that it is running.`;
   return status.trouble || (status.archives ? "" : "it is not archiving the WAL or binlog now.");
 }

@@ -9,13 +9,12 @@ use crate::doctor::report::{Verdict, failed, ok, skipped, unknown, warning};
 
 /// The threshold of the alert `RegentBackupBehind`.
 const BEHIND_MAX_MS: u64 = 300_000;
-/// An archiver reports once per `backup.interval_s`. The API does not show that setting, which is an hour at most.
+/// An archiver reports once per `backup.interval_s`. Earlier releases do not show that setting, which is an hour at most.
 const SILENT_MS: u64 = 60_000;
 const STOPPED_MS: u64 = 3_600_000 + BEHIND_MAX_MS;
 const START: &str =
     "Give every database member the same `backup` section, and start `regent-archive`: see docs/backup/backups.md.";
-const READ_LOG: &str = "Check `backup.store` and its credentials, and read the archiver's log (`journalctl -u regent-archive`, \
-                        or `kubectl logs -c regent-archive`).";
+const READ_LOG: &str = "Read the archiver's log (`journalctl -u regent-archive`, or `kubectl logs -c regent-archive`).";
 const AFTER_GAP: &str =
     "No restore crosses a gap. Run `regentctl backup now` unless `regentctl backup list` shows a base backup after it.";
 const BACK_UP: &str = "Run `regentctl backup now`, and read the archiver's log for the cause.";
@@ -55,7 +54,7 @@ fn is_configured(facts: &Facts) -> bool {
 fn fault(status: &BackupStatus, now_ms: u64) -> Option<Verdict> {
     let silent_ms = now_ms.saturating_sub(status.at_ms);
     let silent = format!("no report from the archiver for {}", span(silent_ms));
-    match silent_ms {
+    match silent_ms.saturating_sub(status.interval_s.saturating_mul(1000)) {
         STOPPED_MS.. => Some(failed(silent, START)),
         _ if !status.trouble.is_empty() => Some(failed(&status.trouble, remedy_for(&status.trouble, READ_LOG))),
         SILENT_MS.. => Some(unknown(silent, "Start `regent-archive`, unless a long `backup.interval_s` explains the silence.")),
@@ -72,7 +71,7 @@ fn recovery_window(status: &BackupStatus, now_ms: u64) -> Verdict {
     };
     let (behind_ms, base_age) = (now_ms.saturating_sub(restorable_ms), span(now_ms.saturating_sub(base.at_ms)));
     let message = format!("restorable up to {} ago, newest base backup {base_age} ago", span(behind_ms));
-    if behind_ms > BEHIND_MAX_MS {
+    if behind_ms.saturating_sub(status.interval_s.saturating_mul(1000)) > BEHIND_MAX_MS {
         warning(message, "Lower `backup.interval_s`, or read the archiver's log if uploads are slow.")
     } else if status.gaps > 0 {
         warning(format!("gaps in the recovery window: {}", status.gaps), AFTER_GAP)

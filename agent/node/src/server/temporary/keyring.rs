@@ -17,6 +17,11 @@ type Settings<'a> = BTreeMap<String, &'a Path>;
 
 /// The directories of the keyrings that a plugin setting or a component's configuration names, unless they hold the live `data`.
 pub(super) fn directories(settings: &[(String, String)], supervisor: &Supervisor, data: &Path) -> Vec<PathBuf> {
+    files(settings, supervisor, data).iter().filter_map(|file| file.parent()).map(PathBuf::from).collect()
+}
+
+/// The keyring files in those directories.
+pub fn files(settings: &[(String, String)], supervisor: &Supervisor, data: &Path) -> Vec<PathBuf> {
     let settings: Settings<'_> = settings.iter().map(|(name, value)| (variable_name(name), Path::new(value))).collect();
     let (mut folders, mut files) = (plugin_dirs(&settings, supervisor), Vec::new());
     folders.push(data.to_owned());
@@ -24,8 +29,8 @@ pub(super) fn directories(settings: &[(String, String)], supervisor: &Supervisor
         files.extend(settings.get(&format!("{kind}_data")).map(PathBuf::from));
         files.extend(folders.iter().filter_map(|folder| configured(&folder.join(format!("component_{kind}.cnf")))));
     }
-    let folders = files.iter().filter_map(|file| file.parent());
-    folders.filter(|folder| folder.is_absolute() && !data.starts_with(folder)).map(PathBuf::from).collect()
+    files.retain(|file| file.parent().is_some_and(|folder| folder.is_absolute() && !data.starts_with(folder)));
+    files
 }
 
 /// Where packages and tarballs have their plugins, as the agent sees it.

@@ -131,7 +131,13 @@ function BaseBackups({ bases }: Pick<BackupStatus, "bases">) {
     bytes(base.stored),
     base.encrypted ? "Yes" : "No",
     base.founding ? <span title={base.founding}>Replaced</span> : "Current",
-    base.verified ? <Badge tone="good">Verified</Badge> : <Badge tone="warn">Not verified</Badge>,
+    base.unusable ? (
+      <span title={base.unusable}>
+        <Badge tone="bad">Unusable</Badge>
+      </span>
+    ) : (
+      <Badge tone={base.verified ? "good" : "warn"}>{base.verified ? "Verified" : "Not verified"}</Badge>
+    ),
   ];
   return (
     <Paged items={bases} size={10}>

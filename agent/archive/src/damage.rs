@@ -1,0 +1,126 @@
+//! An object of the repository that cannot be read. Pure.
+
+use std::fmt;
+use std::ops::{Not, RangeInclusive};
+
+use jiff::Timestamp;
+use regent_core::Reason;
+use serde::{Deserialize, Serialize};
+
+use crate::catalogue::PieceId;
+use crate::error::Error;
+use crate::layout::{BaseId, name};
+
+pub(crate) const MISSING: &str = "it is missing";
+/// The most objects that one message names.
+const NAMED: usize = 3;
+
+/// A missing, corrupt or inaccessible object.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Damage {
+    /// Its name within its backup history.
+    pub object: String,
+    /// For a run of WAL or binlog objects: the number of the last one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub through: Option<u64>,
+    /// What is wrong with it.
+    pub why: String,
+    /// Every restore works without it.
+    pub harmless: bool,
+    /// An operator has accepted the loss.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub acknowledged: bool,
+}
+
+impl Damage {
+    pub(crate) fn new(object: &str, why: &str) -> Self {
+        let is_redundant = [name::FOUNDING, name::INDEX, name::EPOCHS].iter().any(|kind| object.starts_with(kind));
+        let harmless = is_redundant || [name::VERIFIED, name::CHECKSUMS].iter().any(|file| object.ends_with(file));
+        Self { object: object.to_owned(), why: why.to_owned(), harmless, ..Self::default() }
+    }
+
+    /// `None` if the error is not about one object, such as an outage.
+    #[must_use]
+    pub fn of(error: &Error) -> Option<Self> {
+        match error {
+            Error::Missing { name, .. } => Some(Self::new(name, MISSING)),
+            Error::Damaged { name, why } => Some(Self::new(name, why)),
+            _ => None,
+        }
+    }
+
+    /// The object may be intact, but the key at hand does not open it.
+    #[must_use]
+    pub fn needs_another_key(&self) -> bool {
+        Reason::BackupKeyInvalid.is_in(&self.why)
+    }
+
+    /// Whether this is a base backup or dump from before `time` that was moved to an offline storage class.
+    #[must_use]
+    pub fn is_offline_before(&self, time: Timestamp) -> bool {
+        let taken = base_of(self.object.trim_start_matches(name::DUMPS)).and_then(|base| base.time());
+        Reason::BackupOffline.is_in(&self.why) && taken.is_some_and(|taken| taken < time)
+    }
+
+    /// Names the first few.
+    pub fn list<'a>(all: impl IntoIterator<Item = &'a Self>) -> String {
+        let mut all = all.into_iter();
+        let named: Vec<String> = all.by_ref().take(NAMED).map(ToString::to_string).collect();
+        match all.count() {
+            0 => named.join("; "),
+            more => format!("{}; and {more} more", named.join("; ")),
+        }
+    }
+
+    /// Whether `recorded` has this damage, to the same extent, as acknowledged.
+    #[must_use]
+    pub fn is_acknowledged_in(&self, recorded: &[Self]) -> bool {
+        recorded.iter().any(|known| known.acknowledged && known.object == self.object && known.through >= self.through)
+    }
+
+    /// The base backup that it is a part of.
+    #[must_use]
+    pub fn base(&self) -> Option<BaseId> {
+        base_of(&self.object)
+    }
+
+    /// Whether it belongs to a base backup or to the archive, so that another plan may do without it.
+    #[must_use]
+    pub fn is_data(&self) -> bool {
+        self.base().is_some() || self.pieces().is_some()
+    }
+
+    pub(crate) fn part(&self) -> Option<(BaseId, u64)> {
+        Some((self.base()?, self.object.rsplit_once("/part/")?.1.parse().ok()?))
+    }
+
+    pub(crate) fn pieces(&self) -> Option<RangeInclusive<PieceId>> {
+        let (reign, first) = self.numbered(name::LOG)?;
+        Some((reign, first)..=(reign, self.through.unwrap_or(first)))
+    }
+
+    /// The last piece that a damaged index lists.
+    pub(crate) fn indexed(&self) -> Option<PieceId> {
+        self.numbered(name::INDEX)
+    }
+
+    fn numbered(&self, folder: &str) -> Option<PieceId> {
+        let (reign, numbers) = self.object.strip_prefix(folder)?.strip_prefix('/')?.split_once('/')?;
+        Some((reign.parse().ok()?, numbers.rsplit('-').next()?.parse().ok()?))
+    }
+}
+
+fn base_of(object: &str) -> Option<BaseId> {
+    let mut names = object.split('/');
+    names.next().filter(|folder| [name::BASES, name::PAGED_BASES].contains(folder))?;
+    names.next()?.parse().ok()
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let through = self.through.map(|last| format!(" to {last:010}")).unwrap_or_default();
+        write!(f, "{}{through}: {}", self.object, self.why)
+    }
+}

@@ -1,0 +1,143 @@
+//! Runs scheduled scrubs and logical dumps, each as a process of its own.
+
+use std::ffi::OsString;
+use std::process::{Child, Command};
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use regent_archive::{Schedule, Task};
+use regent_core::backup::BackupStatus;
+use regent_node::clock::instant;
+use regent_node::config::Backup;
+use tokio::time::Instant;
+
+use super::backup_schedule::last_taken;
+use super::terminate;
+
+const SCRUB_INTERVAL: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// After a failure.
+const RETRY: SignedDuration = SignedDuration::from_hours(1);
+/// No base backup starts during a dump.
+const DUMP_LIMIT: Duration = Duration::from_secs(24 * 3600);
+
+/// When a task runs. Pure.
+#[derive(Clone, Debug)]
+pub(super) enum Timing {
+    Off,
+    Dump(Schedule),
+    /// `None`: a week after the last one.
+    Scrub(Option<Schedule>),
+}
+
+pub(super) struct Periodic {
+    task: Task,
+    timing: Timing,
+    args: Vec<OsString>,
+    running: Option<(Child, Instant)>,
+    /// The end of the last good run here, which the primary may not have seen yet.
+    succeeded: Option<Timestamp>,
+    failed: Option<Timestamp>,
+}
+
+impl Timing {
+    pub(super) fn of(task: Task, backup: &Backup) -> Self {
+        let read = |at: &str| Schedule::read(Some(at), "").ok();
+        match (task, backup.dump_at.as_deref().and_then(read), backup.scrub_at.as_deref()) {
+            (Task::Dump, Some(schedule), _) => Self::Dump(schedule),
+            (Task::Scrub, _, at) if at != Some("off") => Self::Scrub(at.and_then(read)),
+            _ => Self::Off,
+        }
+    }
+
+    /// Neither task starts before the first base backup. The first dump follows it at once.
+    fn next(&self, told: &BackupStatus, succeeded: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
+        let first = instant(told.bases.iter().find(|base| base.founding.is_empty())?.at_ms)?;
+        match self {
+            Self::Off => None,
+            Self::Dump(schedule) => last_taken(&told.dumps, now).max(succeeded).map_or(Some(now), |last| schedule.next(last)),
+            Self::Scrub(schedule) => {
+                let last = told.scrub_ms.and_then(instant).max(succeeded).unwrap_or(first);
+                schedule.as_ref().map_or_else(|| last.checked_add(SCRUB_INTERVAL).ok(), |schedule| schedule.next(last))
+            }
+        }
+    }
+}
+
+impl Periodic {
+    /// `settings` say where the configuration is.
+    pub(super) fn new(task: Task, backup: &Backup, settings: Vec<OsString>) -> Self {
+        let [command, subcommand] = if task == Task::Dump { ["dump", "create"] } else { ["repository", "scrub"] };
+        let args = [command, subcommand, &format!("--bound-to={}", std::process::id())].map(OsString::from);
+        let args = args.into_iter().chain(settings).collect();
+        Self { task, timing: Timing::of(task, backup), args, running: None, succeeded: None, failed: None }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    pub(super) fn start_if_due(&mut self, told: &BackupStatus) {
+        let now = Timestamp::now();
+        let rests = self.is_running() || self.failed.is_some_and(|failed| now.duration_since(failed).abs() < RETRY);
+        if rests || self.timing.next(told, self.succeeded, now).is_none_or(|due| due > now) {
+            return;
+        }
+        tracing::info!("Starting a {}", self.task.name());
+        match Command::new(regent_node::own_binary::path()).args(&self.args).spawn() {
+            Ok(child) => self.running = Some((child, Instant::now())),
+            Err(error) => tracing::error!(%error, "Cannot start the {}", self.task.name()),
+        }
+    }
+
+    /// The run removes its copy, and is repeated later.
+    pub(super) fn cancel(&self) {
+        self.running.iter().for_each(|(child, _)| terminate(child));
+    }
+
+    /// Notes the end of a run. Returns a failure that the run could not record itself.
+    pub(super) fn reap(&mut self) -> Option<(Task, String)> {
+        let (child, began) = self.running.as_mut()?;
+        let is_late = self.task == Task::Dump && began.elapsed() > DUMP_LIMIT;
+        let Some(status) = child.try_wait().ok()? else {
+            if is_late {
+                self.cancel();
+            }
+            return None;
+        };
+        self.running = None;
+        *(if status.success() { &mut self.succeeded } else { &mut self.failed }) = Some(Timestamp::now());
+        let why = if is_late { "it took more than a day".to_owned() } else { format!("its process ended with {status}") };
+        (status.code().is_none() || is_late && !status.success()).then_some((self.task, why))
+    }
+}
+
+impl Drop for Periodic {
+    fn drop(&mut self) {
+        if let Some((mut child, _)) = self.running.take() {
+            // The next archiver removes the copy of a dump.
+            let _ended = child.kill().and_then(|()| child.wait());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use regent_core::backup::BaseStatus;
+
+    use super::*;
+
+    #[test]
+    fn dumps_are_opt_in_and_scrubs_are_weekly() {
+        let told = BackupStatus { bases: vec![BaseStatus::default()], ..BackupStatus::default() };
+        let hours = |task, key: &str, at: &str, succeeded| {
+            let backup = serde_json::from_value(serde_json::json!({ "store": "", key: at })).unwrap();
+            Timing::of(task, &backup).next(&told, succeeded, Timestamp::UNIX_EPOCH).map(|due| due.as_second() / 3600)
+        };
+        assert_eq!([Task::Dump, Task::Scrub].map(|task| hours(task, "at", "01:00", None)), [None, Some(168)]);
+        assert_eq!(["off", "04:00"].map(|at| hours(Task::Scrub, "scrub_at", at, None)), [None, Some(4)]);
+        assert_eq!(
+            [None, Some(Timestamp::UNIX_EPOCH)].map(|last| hours(Task::Dump, "dump_at", "04:00", last)),
+            [Some(0), Some(4)]
+        );
+    }
+}

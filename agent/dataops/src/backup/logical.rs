@@ -1,0 +1,65 @@
+//! Takes a logical dump from a temporary copy of the server.
+//!
+//! All databases are then of one instant, and no long snapshot holds up replication or schema changes on the member. The dump
+//! depends on no base backup.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use regent_archive::{Manifest, Place};
+use regent_core::{EngineKind, MemberId};
+use regent_engine::Donor;
+use regent_engine::partial_restore::{FIFO, Script};
+use regent_engine::temporary::Handover;
+use regent_node::config::Config;
+use regent_node::server::temporary::TemporaryServer;
+
+use super::base::{bring, make_pipe};
+use super::start_time::manifest_at;
+use crate::progress::ProgressReport;
+use crate::restore::temporary::cancellable;
+use crate::scratch;
+use crate::server_cache::modest;
+
+const SHORT: Duration = Duration::from_secs(600);
+/// Between the dump and its upload.
+const BUFFER: usize = 4 << 20;
+
+pub(super) async fn make(config: &Config, me: MemberId, donor: &Donor, place: &Place) -> anyhow::Result<()> {
+    let data = &config.database.as_ref().context("a witness has no database to dump")?.data_dir;
+    let ((copy, room), config) = (scratch::place(config, scratch::BASE)?, &modest(config));
+    let server = TemporaryServer::open(config, me, &copy, "b").await.context("cannot start a server for the dump")?;
+    let dump = Box::pin(async {
+        bring(&server, (config, me), donor, (&copy, &room)).await?;
+        store(&server, open(&server, config).await?, place).await
+    });
+    let (dumped, removed) = (cancellable(room.guard(dump)).await, scratch::remove(server, &copy, data).await);
+    dumped.and(removed)
+}
+
+async fn open(server: &TemporaryServer, config: &Config) -> anyhow::Result<Manifest> {
+    let alone = server.engine().alone().context("this engine has no logical dump")?;
+    server.start().await?;
+    alone.detach(SHORT).await?;
+    let status = server.engine().status(SHORT).await?;
+    if config.engine != EngineKind::Postgres {
+        // A replica does not show which scheduled events are disabled on the primary.
+        alone.hand_over(&Handover::default(), SHORT).await?;
+    }
+    make_pipe(&server.run_dir().join(FIFO))?;
+    Ok(Manifest { server_version: status.version, ..manifest_at(config, status.position).await? })
+}
+
+async fn store(server: &TemporaryServer, manifest: Manifest, place: &Place) -> anyhow::Result<()> {
+    let ((mut script, sql), phase) = (tokio::io::duplex(BUFFER), ProgressReport::new("dumping"));
+    let written = async move {
+        let report = server.engine().partial_restore().dump(server.host(), Script(&mut script)).await?;
+        drop(script);
+        report.left_out.iter().for_each(|object| println!("Left out: {object}"));
+        println!("Tables: {}. Rows: {}.", report.tables, report.rows);
+        anyhow::Ok(())
+    };
+    let id = place.dumps().store(manifest, sql, written, &|progress| phase.tell(progress)).await?;
+    phase.done(&id.to_string());
+    Ok(())
+}

@@ -1,0 +1,160 @@
+//! `regent dump`: takes, lists and exports logical dumps.
+
+use std::io::IsTerminal as _;
+use std::os::fd::AsFd as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use regent_archive::{BaseId, Dumps};
+use regent_core::Reason;
+use regent_core::backup::BaseStatus;
+use regent_node::config::source::Source;
+
+use crate::archiver::inventory::listed;
+use crate::command::block_on;
+use crate::progress::ProgressReport;
+use crate::repository::forks;
+use crate::repository::location::{Location, LocationArgs};
+use crate::restore::temporary::cancellable;
+
+const EXAMPLES: &str = "Examples:
+  regent dump create --config regent.yaml
+  regent dump list --config regent.yaml
+  regent dump export --config regent.yaml --output shop.sql
+  regent dump export --store s3://backups/regent --store-options s3 --key backup.key --cluster shop | gzip > shop.sql.gz";
+
+#[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Take a logical dump of this member's server now. `backup.dump_at` schedules dumps.
+    Create {
+        #[command(flatten)]
+        source: Source,
+        /// Exit when this parent process exits.
+        #[arg(long, hide = true, value_name = "PID")]
+        bound_to: Option<u32>,
+    },
+    /// List the dumps, oldest first.
+    List {
+        #[command(flatten)]
+        location: LocationArgs,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Write a dump as SQL that psql, mysql or mariadb loads.
+    Export(ExportArgs),
+}
+
+#[derive(clap::Args)]
+struct ExportArgs {
+    #[command(flatten)]
+    location: LocationArgs,
+    /// Export this dump instead of the newest.
+    #[arg(long, value_name = "ID")]
+    dump: Option<BaseId>,
+    /// Export the newest dump of this backup history.
+    #[arg(long, value_name = "ID")]
+    backup_history: Option<String>,
+    /// Write to this new file instead of standard output.
+    #[arg(long, short, value_name = "FILE")]
+    output: Option<PathBuf>,
+}
+
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    match &args.command {
+        Command::Create { source, bound_to } => {
+            regent_node::server::temporary::bind(*bound_to)?;
+            block_on(Box::pin(crate::backup::dump(source)))
+        }
+        Command::List { location, json } => block_on(Box::pin(list(location, *json))),
+        Command::Export(args) => block_on(Box::pin(cancellable(export(args)))),
+    }
+}
+
+/// The dumps of the selected histories, oldest first.
+async fn dumps(location: &Location, history: Option<&str>) -> anyhow::Result<Vec<BaseStatus>> {
+    let mut all = Vec::new();
+    for history in location.select(history).await? {
+        let place = location.place(&history);
+        let overview = place.dumps().overview(&place.last_scrub().await?.damage).await?;
+        overview.damage.iter().filter(|damage| !damage.harmless).for_each(|damage| eprintln!("WARNING: {damage}"));
+        all.extend(listed(&overview, &history));
+    }
+    all.sort_by_key(|dump| dump.at_ms);
+    Ok(all)
+}
+
+async fn list(location: &LocationArgs, json: bool) -> anyhow::Result<()> {
+    let all = dumps(&location.open().await?, None).await?;
+    if json {
+        println!("{:#}", serde_json::json!({ "dumps": all }));
+    } else if all.is_empty() {
+        println!("There is no dump. Set `backup.dump_at`, or run `regent dump create`.");
+    } else {
+        all.iter().for_each(|dump| println!("{}, in history {}", forks::line(dump), dump.founding));
+    }
+    Ok(())
+}
+
+async fn export(args: &ExportArgs) -> anyhow::Result<()> {
+    let output = args.output.as_deref().filter(|file| *file != Path::new("-"));
+    ensure!(
+        output.is_some() || !std::io::stdout().is_terminal(),
+        Reason::InvalidRequest.tag("a dump is not written to a terminal: add --output FILE, or redirect the output")
+    );
+    let location = args.location.open().await?;
+    let dump = choose(args, &location).await?;
+    eprintln!("Exporting {}", forks::line(&dump));
+    let (dumps, id) = (location.place(&dump.founding).dumps(), dump.id.parse().map_err(anyhow::Error::msg)?);
+    match output {
+        Some(file) => to_file(&dumps, &id, file).await,
+        None => write(&dumps, &id, std::io::stdout().as_fd().try_clone_to_owned()?.into()).await,
+    }
+}
+
+async fn choose(args: &ExportArgs, location: &Location) -> anyhow::Result<BaseStatus> {
+    let refusal = |why: &str| Reason::InvalidRequest.tag(format!("{why}: see `regent dump list`"));
+    let mut all = dumps(location, args.backup_history.as_deref()).await?;
+    if let Some(id) = &args.dump {
+        return all
+            .into_iter()
+            .find(|dump| dump.id == id.to_string())
+            .with_context(|| refusal(&format!("there is no dump {id}")));
+    }
+    if let Some(newest) = all.last().filter(|_| args.backup_history.is_none()) {
+        let kept = forks::kept(&location.store, &location.cluster, location.own.as_ref().unwrap_or(&newest.founding)).await?;
+        let is_clear = location.own.is_some() || all.iter().all(|dump| dump.founding == kept);
+        all.retain(|dump| dump.founding == kept);
+        ensure!(is_clear && !all.is_empty(), refusal("there are dumps in other backup histories, so select one with --dump"));
+    }
+    all.into_iter().rfind(|dump| dump.unusable.is_empty()).with_context(|| refusal("there is no intact dump"))
+}
+
+/// The file gets its name when it is complete, and only its owner can read it.
+async fn to_file(dumps: &Dumps, id: &BaseId, file: &Path) -> anyhow::Result<()> {
+    ensure!(!file.exists(), Reason::InvalidRequest.tag(format!("{} already exists: choose another file", file.display())));
+    let (path, cannot) = (std::path::absolute(file)?, || format!("cannot write {}", file.display()));
+    let (parent, name) = path.parent().zip(path.file_name()).with_context(cannot)?;
+    let directory = regent_sys::fs::pin(parent).with_context(cannot)?;
+    let partial = tempfile::NamedTempFile::new_in(&directory).with_context(cannot)?;
+    write(dumps, id, partial.as_file().try_clone()?).await?;
+    partial.as_file().sync_all().with_context(cannot)?;
+    let target = partial.path().with_file_name(name);
+    partial.persist_noclobber(target).map_err(|failed| failed.error).with_context(cannot)?;
+    Ok(())
+}
+
+async fn write(dumps: &Dumps, id: &BaseId, output: std::fs::File) -> anyhow::Result<()> {
+    let report = ProgressReport::new("exporting the dump");
+    let exported = dumps.export(id, tokio::fs::File::from_std(output), &|progress| report.tell(progress)).await;
+    exported.with_context(|| format!("cannot export {id} (--dump selects another)"))?;
+    report.done("complete");
+    Ok(())
+}

@@ -1,0 +1,134 @@
+//! Shows the backup histories, and records an operator's choice between forks.
+
+use std::fmt;
+
+use anyhow::ensure;
+use jiff::Timestamp;
+use regent_archive::{Founding, Span, Store, fork};
+use regent_core::Reason;
+use regent_core::backup::BaseStatus;
+use regent_node::clock::instant;
+use serde::Serialize;
+
+use super::location::{Location, LocationArgs};
+use crate::archiver::inventory::listed;
+
+#[derive(clap::Args)]
+pub(super) struct ListArgs {
+    #[command(flatten)]
+    location: LocationArgs,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(clap::Args)]
+pub(super) struct ResolveArgs {
+    #[command(flatten)]
+    location: LocationArgs,
+    /// Keep the history with this ID. Its other forks then expire like backups from before a restore.
+    #[arg(long, value_name = "ID")]
+    keep: String,
+    /// Show what would be abandoned, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Serialize)]
+struct History {
+    id: String,
+    since: Timestamp,
+    /// This member writes to it.
+    own: bool,
+    abandoned: bool,
+    /// Why it left the history that it is a fork of.
+    forked: Option<String>,
+    archived_until: Option<Timestamp>,
+    window: Vec<Span>,
+    bases: Vec<BaseStatus>,
+}
+
+/// Refuses to pick a history while it has forks that no operator has decided about. Returns the one that was kept.
+pub(crate) async fn kept(store: &Store, cluster: &str, history: &str) -> anyhow::Result<String> {
+    let mut open = store.open_forks(cluster, history).await?;
+    let why = format!(
+        "two copies of the cluster have written to this repository, so select one with --backup-history: {}. \
+         `regent repository histories` describes them",
+        open.join(", ")
+    );
+    ensure!(open.len() <= 1, Reason::BackupForked.tag(why));
+    Ok(open.pop().unwrap_or_else(|| history.to_owned()))
+}
+
+pub(super) async fn list(args: &ListArgs) -> anyhow::Result<()> {
+    let (location, mut all) = (args.location.open().await?, Vec::new());
+    for founding in location.histories().await? {
+        all.push(describe(&location, founding).await?);
+    }
+    if args.json {
+        println!("{:#}", serde_json::json!({ "histories": all }));
+    } else {
+        all.iter().for_each(|history| print!("{history}"));
+    }
+    Ok(())
+}
+
+async fn describe(location: &Location, Founding { id, at, .. }: Founding) -> anyhow::Result<History> {
+    let place = location.place(&id);
+    place.assume(&place.last_scrub().await?.damage);
+    let overview = place.outline().await?.overview();
+    Ok(History {
+        since: at,
+        own: location.own.as_ref() == Some(&id),
+        abandoned: !location.store.open_forks(&location.cluster, &id).await?.contains(&id),
+        forked: place.fork().await?.map(|fork| fork.why),
+        archived_until: overview.log_end,
+        bases: listed(&overview, ""),
+        window: overview.window,
+        id,
+    })
+}
+
+pub(super) async fn resolve(args: &ResolveArgs) -> anyhow::Result<()> {
+    let (location, keep) = (args.location.open().await?, &args.keep);
+    location.select(Some(keep)).await?;
+    let mut others = location.store.open_forks(&location.cluster, keep).await?;
+    others.retain(|id| id != keep);
+    if others.is_empty() {
+        println!("{keep} has no other open fork. Nothing was changed.");
+        return Ok(());
+    }
+    if let Some(own) = location.own.as_ref().filter(|own| *own != keep && fork::root(own) == fork::root(keep)) {
+        println!("WARNING: this member writes to {own}, and not to the history that you keep.");
+    }
+    if args.dry_run {
+        println!("Would keep {keep}, and abandon {}. Nothing was changed: this was a dry run.", others.join(", "));
+        return Ok(());
+    }
+    location.place(keep).set_abandoned(false).await?;
+    for id in &others {
+        location.place(id).set_abandoned(true).await?;
+    }
+    location.announce_change();
+    println!("Kept {keep}, and abandoned {}. No backup was deleted.", others.join(", "));
+    Ok(())
+}
+
+impl fmt::Display for History {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let marks = [(self.own, ", this member writes here"), (self.abandoned, ", abandoned")];
+        let marks: String = marks.into_iter().filter_map(|(applies, mark)| applies.then_some(mark)).collect();
+        writeln!(f, "{}, since {:.0}{marks}", self.id, self.since)?;
+        self.forked.iter().try_for_each(|why| writeln!(f, "  forked      {why}"))?;
+        self.archived_until.iter().try_for_each(|until| writeln!(f, "  archived    until {until:.0}"))?;
+        self.window.iter().try_for_each(|span| writeln!(f, "  restorable  {} to {}", span.from, span.to))?;
+        self.bases.iter().try_for_each(|base| writeln!(f, "  backup      {}", line(base)))
+    }
+}
+
+/// One base backup or dump.
+pub(crate) fn line(base: &BaseStatus) -> String {
+    let (at, mib) = (instant(base.at_ms).unwrap_or_default(), base.bytes.div_ceil(1 << 20));
+    let state = if base.unusable.is_empty() { String::new() } else { format!(", UNUSABLE: {}", base.unusable) };
+    format!("{} of {at:.3}, by {}, {mib} MiB{state}", base.id, base.member)
+}

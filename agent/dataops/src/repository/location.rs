@@ -1,0 +1,78 @@
+//! Finds a cluster's backups, by a member's configuration or by the repository's URL alone.
+
+use anyhow::{Context as _, ensure};
+use regent_archive::{Founding, Place, Store};
+use regent_core::Reason;
+use regent_node::config::Config;
+use regent_node::config::source::Source;
+use regent_node::state::backup_status;
+
+use super::related;
+use crate::command::StoreArgs;
+
+#[derive(clap::Args)]
+#[command(
+    mut_arg("config", |config| config.required_unless_present("url").help("Use the repository and the cluster of this member")),
+    mut_arg("url", |url| url.requires("cluster"))
+)]
+pub(crate) struct LocationArgs {
+    #[command(flatten)]
+    source: Source,
+    #[command(flatten)]
+    store: StoreArgs,
+    /// With --store: use the backups of the cluster with this name. For a cluster on Kubernetes, append /NAMESPACE to the URL.
+    #[arg(long, value_name = "NAME", requires = "url")]
+    cluster: Option<String>,
+}
+
+pub(crate) struct Location {
+    pub(crate) store: Store,
+    pub(crate) cluster: String,
+    pub(crate) config: Option<Config>,
+    /// The history that this member writes to, if its agent runs.
+    pub(crate) own: Option<String>,
+}
+
+impl LocationArgs {
+    pub(crate) async fn open(&self) -> anyhow::Result<Location> {
+        if let Some((settings, cluster)) = self.store.given().zip(self.cluster.clone()) {
+            return Ok(Location { store: Store::open(&settings)?, cluster, config: None, own: None });
+        }
+        let config = self.source.load_for_backups()?;
+        let (store, own) = (Store::open(&self.store.settings(&config)?)?, crate::restore::history::current(&config).await);
+        Ok(Location { store, cluster: config.cluster.clone(), config: Some(config), own })
+    }
+}
+
+impl Location {
+    pub(crate) fn place(&self, history: &str) -> Place {
+        Place::open(&self.store, &self.cluster, history)
+    }
+
+    /// All histories under the cluster's name, oldest first. There is at least one.
+    pub(crate) async fn histories(&self) -> anyhow::Result<Vec<Founding>> {
+        let (all, url) = (self.store.foundings(&self.cluster).await?, self.store.url());
+        let why = format!("{url} has no backups of a cluster '{}': check the URL and the name", self.cluster);
+        ensure!(!all.is_empty(), Reason::NoBaseBackup.tag(why));
+        Ok(all)
+    }
+
+    /// The history that is `named`. Otherwise those of this member's cluster, or all under the name.
+    pub(crate) async fn select(&self, named: Option<&str>) -> anyhow::Result<Vec<String>> {
+        let all: Vec<String> = self.histories().await?.into_iter().map(|history| history.id).collect();
+        if let Some(named) = named {
+            let unknown = || Reason::InvalidRequest.tag(format!("there is no backup history '{named}', only {}", all.join(", ")));
+            return Ok(vec![all.iter().find(|id| *id == named).with_context(unknown)?.clone()]);
+        }
+        let Some(own) = &self.own else { return Ok(all) };
+        let earlier = related::of(&self.store, &self.cluster, own).await?;
+        Ok(earlier.into_iter().map(|history| history.id).chain([own.clone()]).collect())
+    }
+
+    /// Makes the local archiver show a change at once. The others notice it within a minute.
+    pub(crate) fn announce_change(&self) {
+        if let Some(config) = self.config.as_ref().filter(|_| self.own.is_some()) {
+            let _only_faster = regent_sys::file::create_shared(&config.exchange().join(backup_status::RESCAN));
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! The backup history that this member writes to. It follows from the cluster's ID, unless the history has forked.
+
+use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use regent_archive::{fork, founding_id};
+use regent_sys::file::replace;
+use regent_sys::fs::Permissions;
+
+use super::exchange;
+
+/// In the exchange directory: one fork ID on each line, the newest last. An undone restore returns to an earlier one.
+const FILE: &str = "backup-forks";
+
+/// The ID of the history of this data incarnation. Blocks.
+pub fn current(directory: &Path, cluster_id: &str, life: u64) -> String {
+    let root = founding_id(cluster_id, life);
+    read(directory).lines().rfind(|id| fork::is_fork_of(id, &root)).map_or_else(|| root.clone(), str::to_owned)
+}
+
+/// Makes a fork the current history. Blocks.
+pub fn enter(directory: &Path, fork: &str) -> io::Result<()> {
+    let all = format!("{}{fork}\n", read(directory));
+    replace(&directory.join(FILE), 0o640, |file| {
+        file.set_permissions(Permissions::from_mode(0o644))?;
+        file.write_all(all.as_bytes())
+    })
+}
+
+fn read(directory: &Path) -> String {
+    String::from_utf8_lossy(&exchange::read(&directory.join(FILE)).unwrap_or_default()).into_owned()
+}
