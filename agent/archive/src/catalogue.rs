@@ -391,8 +391,15 @@ impl Catalogue {
                 (!is_on, is_on)
             }
         };
-        let end = if goes_on { self.breaks.iter().copied().find(|end| *end > first).unwrap_or(self.line.len()) } else { first };
-        let end = self.unreadable.range(self.first_read(first)..end).next().map_or(end, |damaged| first.max(*damaged));
+        let start = self.first_read(first);
+        // The first new transaction began in an earlier piece, and a part of it is missing.
+        let is_torn = self.breaks.iter().any(|hole| (start + 1..=first).contains(hole)) && self.line[start].standalone;
+        let end = if goes_on && !is_torn {
+            self.breaks.iter().copied().find(|end| *end > first).unwrap_or(self.line.len())
+        } else {
+            first
+        };
+        let end = self.unreadable.range(start..end).next().map_or(end, |damaged| first.max(*damaged));
         let strays = strays || self.is_foreign(&base.manifest);
         let to = end.checked_sub(1).map_or(*at, |last| self.line[last].complete.max(*at));
         Reach { first, end, span: Span { from: *at, to }, strays }
@@ -400,12 +407,8 @@ impl Catalogue {
 
     /// The last place up to `first` from which the log can be read without earlier pieces.
     pub(crate) fn restart_point(&self, first: usize) -> usize {
-        let is_standalone = |place: &usize| self.line.get(*place).is_some_and(|piece| piece.standalone);
-        if is_standalone(&first) {
-            return first;
-        }
-        let start = self.file_start(first);
-        (start..first).rfind(is_standalone).unwrap_or(start)
+        let Some(file) = self.continued_file(first) else { return first };
+        self.line[..=first].iter().rposition(|piece| piece.standalone || piece.begins(file)).unwrap_or(first)
     }
 
     /// The first piece that a restore downloads. A PostgreSQL backup has the earlier part of the segment.
@@ -420,8 +423,7 @@ impl Catalogue {
     /// Log files are brought back whole: where the first piece begins in the middle of one, those before it are needed, too.
     pub(crate) fn file_start(&self, first: usize) -> usize {
         let Some(file) = self.continued_file(first) else { return first };
-        let begins = |piece: &Piece| piece.extents.iter().any(|extent| extent.file == file && extent.offset == 0);
-        self.line[..first].iter().rposition(begins).unwrap_or(first)
+        self.line[..first].iter().rposition(|piece| piece.begins(file)).unwrap_or(first)
     }
 
     fn continued_file(&self, first: usize) -> Option<&str> {

@@ -92,6 +92,11 @@ impl Damage {
         self.base().is_some() || self.pieces().is_some()
     }
 
+    /// The backup whose part or checksums it is. Reading the catalog does not touch these.
+    pub(crate) fn contents_of(&self) -> Option<BaseId> {
+        self.base().filter(|base| self.part().is_some() || self.object == name::checksums(base))
+    }
+
     pub(crate) fn part(&self) -> Option<(BaseId, u64)> {
         Some((self.base()?, self.object.rsplit_once("/part/")?.1.parse().ok()?))
     }

@@ -79,7 +79,7 @@ impl Files {
     fn open_for(&mut self, reign: Reign, extent: &Extent) -> Result<bool, Error> {
         let open = self.open.as_ref().filter(|(open, file, ..)| (*open, file) == (reign, &extent.file));
         match open.map(|(.., length)| *length) {
-            length if extent.bytes == 0 => Ok(length.is_some()),
+            _ if extent.bytes == 0 => Ok(false),
             _ if extent.offset == 0 => self.begin(reign, &extent.file, &[]).map(|()| true),
             // Recovery would take the hole for the end of the WAL.
             Some(length) if self.engine == EngineKind::Postgres && length < extent.offset => {

@@ -370,6 +370,10 @@ impl Piece {
         (self.reign, self.number)
     }
 
+    pub(crate) fn begins(&self, file: &str) -> bool {
+        self.extents.iter().any(|extent| extent.file == file && extent.offset == 0)
+    }
+
     /// It only records that nothing was written.
     pub(crate) fn is_idle(&self) -> bool {
         self.extents.iter().all(|extent| extent.bytes == 0)

@@ -56,6 +56,9 @@ pub(crate) struct Omitted {
     pub(crate) stored: u64,
     /// The lowest and highest name of the log files that begin here.
     files: Option<(String, String)>,
+    /// One of them is [`Piece::standalone`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) standalone: bool,
 }
 
 /// The sources of an epoch's indexes, which are given by first piece, last piece and size.
@@ -152,6 +155,7 @@ impl Block {
 impl Omitted {
     fn add(&mut self, piece: &Piece) {
         self.pieces += 1;
+        self.standalone |= piece.standalone;
         self.stored += piece.stored;
         for file in piece.extents.iter().filter(|extent| extent.offset == 0).map(|extent| &extent.file) {
             let (lowest, highest) = self.files.as_ref().map_or((file, file), |(lowest, highest)| (lowest, highest));

@@ -18,7 +18,7 @@ pub(crate) struct StoreArgs {
     #[arg(long = "store-options", value_name = "FILE", requires = "url")]
     options: Option<PathBuf>,
     /// Read the backup encryption key from this file.
-    #[arg(long, value_name = "FILE", requires = "url")]
+    #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
 }
 
@@ -30,7 +30,9 @@ impl StoreArgs {
     pub(crate) fn settings(&self, config: &Config) -> anyhow::Result<StoreSettings> {
         match (self.given(), &config.backup) {
             (Some(given), _) => Ok(given),
-            (None, Some(backup)) => Ok(backup.settings()),
+            (None, Some(backup)) => {
+                Ok(StoreSettings { key_file: self.key.clone().or_else(|| backup.key_file.clone()), ..backup.settings() })
+            }
             (None, None) => bail!(
                 Reason::ConfigInvalid
                     .tag("no backup repository: pass --store URL, or add a `backup` section to the configuration file")

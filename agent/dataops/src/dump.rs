@@ -5,7 +5,7 @@ use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use regent_archive::{BaseId, Dumps};
+use regent_archive::{BaseId, Damage, Place};
 use regent_core::Reason;
 use regent_core::backup::BaseStatus;
 use regent_node::config::source::Source;
@@ -112,10 +112,10 @@ async fn export(args: &ExportArgs) -> anyhow::Result<()> {
     let location = args.location.open().await?;
     let dump = choose(args, &location).await?;
     eprintln!("Exporting {}", forks::line(&dump));
-    let (dumps, id) = (location.place(&dump.founding).dumps(), dump.id.parse().map_err(anyhow::Error::msg)?);
+    let (place, id) = (location.place(&dump.founding), dump.id.parse().map_err(anyhow::Error::msg)?);
     match output {
-        Some(file) => to_file(&dumps, &id, file).await,
-        None => write(&dumps, &id, std::io::stdout().as_fd().try_clone_to_owned()?.into()).await,
+        Some(file) => to_file(&place, &id, file).await,
+        None => write(&place, &id, std::io::stdout().as_fd().try_clone_to_owned()?.into()).await,
     }
 }
 
@@ -134,27 +134,34 @@ async fn choose(args: &ExportArgs, location: &Location) -> anyhow::Result<BaseSt
         all.retain(|dump| dump.founding == kept);
         ensure!(is_clear && !all.is_empty(), refusal("there are dumps in other backup histories, so select one with --dump"));
     }
-    all.into_iter().rfind(|dump| dump.unusable.is_empty()).with_context(|| refusal("there is no intact dump"))
+    while let Some(dump) = all.pop_if(|dump| !dump.unusable.is_empty()) {
+        eprintln!("WARNING: skipping {}", forks::line(&dump));
+    }
+    all.pop().with_context(|| refusal("there is no usable dump"))
 }
 
 /// The file gets its name when it is complete, and only its owner can read it.
-async fn to_file(dumps: &Dumps, id: &BaseId, file: &Path) -> anyhow::Result<()> {
+async fn to_file(place: &Place, id: &BaseId, file: &Path) -> anyhow::Result<()> {
     ensure!(!file.exists(), Reason::InvalidRequest.tag(format!("{} already exists: choose another file", file.display())));
     let (path, cannot) = (std::path::absolute(file)?, || format!("cannot write {}", file.display()));
     let (parent, name) = path.parent().zip(path.file_name()).with_context(cannot)?;
     let directory = regent_sys::fs::pin(parent).with_context(cannot)?;
     let partial = tempfile::NamedTempFile::new_in(&directory).with_context(cannot)?;
-    write(dumps, id, partial.as_file().try_clone()?).await?;
+    write(place, id, partial.as_file().try_clone()?).await?;
     partial.as_file().sync_all().with_context(cannot)?;
     let target = partial.path().with_file_name(name);
     partial.persist_noclobber(target).map_err(|failed| failed.error).with_context(cannot)?;
     Ok(())
 }
 
-async fn write(dumps: &Dumps, id: &BaseId, output: std::fs::File) -> anyhow::Result<()> {
+async fn write(place: &Place, id: &BaseId, output: std::fs::File) -> anyhow::Result<()> {
     let report = ProgressReport::new("exporting the dump");
-    let exported = dumps.export(id, tokio::fs::File::from_std(output), &|progress| report.tell(progress)).await;
-    exported.with_context(|| format!("cannot export {id} (--dump selects another)"))?;
+    let exported = place.dumps().export(id, tokio::fs::File::from_std(output), &|progress| report.tell(progress)).await;
+    if let Some(damage) = exported.as_ref().err().and_then(Damage::of) {
+        let _needs_write_access = place.record_damage(&damage).await;
+        return exported.with_context(|| format!("cannot export {id} (--dump selects another)"));
+    }
+    exported?;
     report.done("complete");
     Ok(())
 }

@@ -61,7 +61,7 @@ impl Catalogue {
 
     /// Whether the object has not expired, and was not discarded by a failover. `oldest` is the first place that a restore reads.
     fn is_retained(&self, damage: &Damage, oldest: Option<usize>) -> bool {
-        if let Some((id, _)) = damage.part() {
+        if let Some(id) = damage.contents_of() {
             return self.bases.iter().any(|base| base.id == id);
         }
         let Some(range) = damage.pieces().or_else(|| damage.indexed().map(|last| last..=last)) else { return true };

@@ -71,7 +71,11 @@ impl Catalogue {
         let mut places: Vec<usize> = self.omitted_where(|before, after| !grows(&before.reaches, &after.reaches)).collect();
         for base in &self.bases {
             let Found { place, guessed } = self.first_new(base);
-            places.extend([place, guessed.unwrap_or_else(|| self.possible_file_start(place))]);
+            places.extend([
+                place,
+                guessed.unwrap_or_else(|| self.possible_file_start(place)),
+                self.possible_restart_point(place),
+            ]);
         }
         let damaged = self.losses().filter_map(Damage::pieces).map(RangeInclusive::into_inner);
         let damaged = damaged.flat_map(|((reign, first), last)| [(reign, first.saturating_sub(1)), (reign, first), last]);
@@ -97,7 +101,12 @@ impl Catalogue {
     pub(crate) fn needed_for_disposal(&self, cutoff: Timestamp) -> Vec<PieceId> {
         let first = first_young(&self.line, cutoff).unwrap_or_else(|| self.line.len().saturating_sub(1));
         let at_cutoff = self.omitted_where(|before, after| before.complete < cutoff && cutoff <= after.complete);
-        self.with_predecessors(at_cutoff.chain([first.saturating_sub(1), first, self.possible_file_start(first)]))
+        self.with_predecessors(at_cutoff.chain([
+            first.saturating_sub(1),
+            first,
+            self.possible_file_start(first),
+            self.possible_restart_point(first),
+        ]))
     }
 
     /// The PostgreSQL transaction ID that a recovery target names.
@@ -136,6 +145,16 @@ impl Catalogue {
         let (start, Some(file)) = (self.file_start(first), self.continued_file(first)) else { return first };
         let from = if start < first { start + 1 } else { 0 };
         self.omitted.range(from..=first).rfind(|(_, omitted)| omitted.may_begin(file)).map_or(start, |(place, _)| *place)
+    }
+
+    /// The same for [`Catalogue::restart_point`].
+    fn possible_restart_point(&self, first: usize) -> usize {
+        if self.continued_file(first).is_none() || self.line[first].standalone {
+            return first;
+        }
+        let start = self.restart_point(first);
+        let from = if start < first { start + 1 } else { 0 };
+        self.omitted.range(from..=first).rfind(|(_, omitted)| omitted.standalone).map_or(start, |(place, _)| *place)
     }
 
     /// The places after omitted pieces whose two neighbours pass the test.

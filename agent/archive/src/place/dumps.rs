@@ -7,9 +7,9 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use super::base::Checksums;
 use super::{Overview, Place, Progress, Told};
-use crate::damage::Damage;
+use crate::damage::{Damage, MISSING};
 use crate::error::Error;
-use crate::layout::{BaseId, Manifest, name};
+use crate::layout::{BaseId, Manifest, Verified, name};
 use crate::parts;
 use crate::retention::Keep;
 
@@ -37,7 +37,9 @@ impl Dumps {
         let id = BaseId::unused();
         let stored = async {
             let ((), (bytes, checksums)) = tokio::try_join!(written, async { Ok(self.upload(&id, sql, progress).await?) })?;
-            Ok(self.0.commit_base(&id, Manifest { bytes, ..manifest }, &checksums).await?)
+            self.0.commit_base(&id, Manifest { bytes, ..manifest }, &checksums).await?;
+            // This tells a dump that has lost its manifest from an upload that died.
+            Ok(self.0.verified(&id, &Verified { at: Timestamp::now(), checked: vec!["uploaded".to_owned()] }).await?)
         };
         let stored: Result<(), E> = stored.await;
         if stored.is_err() {
@@ -64,9 +66,16 @@ impl Dumps {
     }
 
     /// Writes the script of a dump.
-    pub async fn export(&self, id: &BaseId, mut output: impl AsyncWrite + Unpin, progress: Told<'_>) -> Result<(), Error> {
+    pub async fn export(&self, id: &BaseId, output: impl AsyncWrite + Unpin, progress: Told<'_>) -> Result<(), Error> {
+        let named = |error| Damage::of(&error).map(in_history).map_or(error, |damage| Error::damaged(&damage.object, damage.why));
+        self.download(id, output, progress).await.map_err(named)
+    }
+
+    async fn download(&self, id: &BaseId, mut output: impl AsyncWrite + Unpin, progress: Told<'_>) -> Result<(), Error> {
         let (manifest, failed) = (self.0.manifest(id).await?, || Error::local("write", Path::new("the dump")));
-        self.0.check_complete(id, &manifest).await?;
+        if let Some(absent) = self.0.absent_parts(id, &manifest).await?.first() {
+            return Err(Error::damaged(&name::part(id, *absent), MISSING));
+        }
         let mut done = 0;
         for number in 0..manifest.parts {
             let part = self.0.read_part(id, number, |_, part| Ok(part.to_vec())).await?;
@@ -82,10 +91,11 @@ impl Dumps {
 
     /// Lists the dumps. `recorded` is the damage of the whole history.
     pub async fn overview(&self, recorded: &[Damage]) -> Result<Overview, Error> {
-        let own =
-            |damage: &Damage| Some(Damage { object: damage.object.strip_prefix(name::DUMPS)?.to_owned(), ..damage.clone() });
-        self.0.assume(&recorded.iter().filter_map(own).collect::<Vec<_>>());
-        let overview = Overview::from(&self.catalogue().await?);
+        self.0.assume(&recorded.iter().filter_map(in_dumps).collect::<Vec<_>>());
+        let mut overview = Overview::from(&self.catalogue().await?);
+        overview.bases.iter_mut().for_each(|dump| dump.verified = None);
+        overview.unusable.values_mut().for_each(|why| why.insert_str(0, name::DUMPS));
+        overview.unusable.extend(self.0.with_other_keys(&overview.bases).into_iter().filter(|_| self.0.is_encrypted()));
         Ok(Overview { damage: overview.damage.into_iter().map(in_history).collect(), ..overview })
     }
 
@@ -118,4 +128,34 @@ impl Dumps {
 /// Gives the object of a dump its name within the backup history.
 pub(super) fn in_history(damage: Damage) -> Damage {
     Damage { object: format!("{}{}", name::DUMPS, damage.object), ..damage }
+}
+
+/// The opposite. `None` for an object of no dump.
+pub(super) fn in_dumps(damage: &Damage) -> Option<Damage> {
+    Some(Damage { object: damage.object.strip_prefix(name::DUMPS)?.to_owned(), ..damage.clone() })
+}
+
+#[cfg(test)]
+mod tests {
+    use regent_core::{EngineKind, Position};
+
+    use super::*;
+    use crate::Store;
+
+    #[tokio::test]
+    async fn a_failed_dump_leaves_nothing_and_the_others_expire_and_are_disposed_of() {
+        let place = Place::of(Store::of(std::sync::Arc::new(object_store::memory::InMemory::new()), None));
+        let (dumps, day) = (place.dumps(), |day: i64| Timestamp::from_second(day * 86_400).unwrap());
+        let store = async |taken, written: Result<(), Error>| {
+            let manifest = Manifest::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql), day(taken));
+            dumps.store(manifest, &b"SELECT 1;"[..], async { written }, &|_| ()).await
+        };
+        store(1, Ok(())).await.unwrap();
+        let newest = store(2, Ok(())).await.unwrap();
+        store(3, Err(Error::Invalid("the server crashed".to_owned()))).await.unwrap_err();
+        dumps.expire(&Keep::default(), &dumps.overview(&[]).await.unwrap().bases, day(30), true).await.unwrap();
+        assert_eq!(dumps.names().await.unwrap(), [newest]);
+        place.dispose(&place.disposable(day(3), false).await.unwrap()).await.unwrap();
+        assert_eq!(place.store.list("", None).await.unwrap(), []);
+    }
 }

@@ -1,10 +1,12 @@
 //! Checks that the key decrypts what a restore needs, before hours are spent on it.
 
+use regent_core::Reason;
+
 use super::Place;
 use super::envelope::Envelope;
-use crate::catalogue::Plan;
+use crate::catalogue::{Base, Plan};
 use crate::error::Error;
-use crate::layout::{Piece, name};
+use crate::layout::{BaseId, Piece, name};
 use crate::seal;
 
 /// Bytes in which the beginning of what is encrypted is found.
@@ -13,6 +15,16 @@ const START: u64 = 64 << 10;
 // === impl Place ===
 
 impl Place {
+    /// The backups that are encrypted to none of this store's keys, each with that reason.
+    pub(super) fn with_other_keys(&self, bases: &[Base]) -> Vec<(BaseId, String)> {
+        let keys = self.store.recipients();
+        let others =
+            bases.iter().filter(|base| !base.manifest.recipients.is_empty() && base.manifest.recipients.is_disjoint(&keys));
+        others
+            .map(|base| (base.id.clone(), Reason::BackupKeyInvalid.tag("it needs a key that the key file does not have")))
+            .collect()
+    }
+
     /// Looks at the beginning of a plan's base, and of the first and the last piece of its log: keys may have changed in between.
     ///
     /// # Errors

@@ -4,6 +4,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
 
 use super::base::Checksums;
+use super::dumps::{in_dumps, in_history};
 use super::envelope::Envelope;
 use super::outcomes::Scrub;
 use super::{Outline, Place, Progress, Told, blocking};
@@ -63,13 +64,17 @@ impl Place {
         place.find_record::<crate::Founding>(name::FOUNDING).await?;
         // Retention may have deleted objects meanwhile. The catalog knows which are still meant to exist.
         let mut damage = place.outline().await?.catalogue.damage;
-        damage.extend(dumps.outline().await?.catalogue.damage.into_iter().map(super::dumps::in_history));
+        damage.extend(dumps.outline().await?.catalogue.damage.into_iter().map(in_history));
         Ok(Scrub { at: Some(Timestamp::now()), damage, ..tally.scrub })
     }
 
     /// Stops at the first part that makes the backup useless.
     async fn scrub_base(&self, base: &Base, tally: &mut Tally<'_>) -> Result<(), Error> {
         let checksums = self.checksums(&base.id).await?;
+        // Only the releases that write checksums record the keys.
+        if checksums.parts.is_empty() && !base.manifest.recipients.is_empty() {
+            self.note_missing(&name::checksums(&base.id));
+        }
         let checks = stream::iter(0..base.manifest.parts).map(|number| self.check_part(&base.id, number, &checksums));
         let mut checks = checks.buffered(PARALLEL);
         while let Some(checked) = checks.try_next().await? {
@@ -110,12 +115,14 @@ impl Place {
         Ok(if let Checked::Damaged(damage) = checked { Some(Damage { through: suspect.through, ..damage }) } else { None })
     }
 
-    /// Adds what a restore ran into to the recorded damage, if a second read confirms it.
+    /// Adds what a restore or an export ran into to the recorded damage, if a second read confirms it.
     pub async fn record_damage(&self, suspect: &Damage) -> Result<(), Error> {
+        let confirmed = match in_dumps(suspect) {
+            Some(suspect) => self.dumps().0.recheck(&suspect).await?.map(in_history),
+            None => self.recheck(suspect).await?,
+        };
         let mut scrub = self.last_scrub().await?;
-        if scrub.damage.iter().all(|known| known.object != suspect.object)
-            && let Some(damage) = self.recheck(suspect).await?
-        {
+        if let Some(damage) = confirmed.filter(|damage| scrub.damage.iter().all(|known| known.object != damage.object)) {
             scrub.damage.push(damage);
             self.record_scrub(&scrub).await?;
         }

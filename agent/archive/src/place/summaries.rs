@@ -22,6 +22,16 @@ const REREAD_MAX: u64 = 1 << 16;
 /// The objects of one block: compressed indexes with their names, or single headers.
 type Downloaded = (Vec<(String, Source, Result<Bytes, Error>)>, Vec<Piece>);
 
+/// A directory is not listed in one instant, so its listing can have a new piece and lack the one before. Reading that one decides.
+fn with_skipped(listed: Vec<(u64, u64)>, mut previous: Option<u64>) -> Vec<(u64, u64)> {
+    const SKIPPED_MAX: usize = 16;
+    let fill = |(number, bytes): (u64, u64)| {
+        let skipped = previous.replace(number).map_or(number, |previous| previous + 1)..number;
+        skipped.take(SKIPPED_MAX).map(|skipped| (skipped, 0)).chain([(number, bytes)])
+    };
+    listed.into_iter().flat_map(fill).collect()
+}
+
 impl Place {
     /// The indexes and the unindexed pieces of each epoch, in order.
     pub(super) async fn sources(&self) -> Result<Vec<(Reign, Vec<Source>)>, Error> {
@@ -37,6 +47,7 @@ impl Place {
             };
             let (before, after) =
                 tokio::try_join!(before, self.store.numbered_after(&folder, indexes.last().map(|last| last.to)))?;
+            let after = with_skipped(after, indexes.last().map(|last| last.to));
             let single = |(number, bytes)| Source { from: number, to: number, index: None, bytes };
             Ok((reign, before.into_iter().map(single).chain(indexes).chain(after.into_iter().map(single)).collect()))
         };

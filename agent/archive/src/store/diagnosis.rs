@@ -68,7 +68,7 @@ pub(super) fn explain(url: &str, what: &str, error: &object_store::Error) -> Err
         return Error::Full { store: store.clone() };
     }
     if local.is_some_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
-        return refused("this user may not write there: change the owner of the directory");
+        return refused("this user may not read or write there: change the owner or the mode of the directory");
     }
     if has(&WRONG_CLOCK) {
         return refused("the repository rejects the request signature because this host's clock is wrong: synchronize the clock");

@@ -91,6 +91,7 @@ impl BaseBackups {
     /// A restore has replaced the data.
     pub(super) fn begins_anew(&mut self) {
         self.pace = BackupSchedule::default();
+        self.dumps.forget();
     }
 
     /// Starts one when it is due, and takes note of its end.

@@ -72,6 +72,11 @@ impl Periodic {
         Self { task, timing: Timing::of(task, backup), args, running: None, succeeded: None, failed: None }
     }
 
+    /// The runs so far were for another backup history.
+    pub(super) fn forget(&mut self) {
+        (self.succeeded, self.failed) = (None, None);
+    }
+
     pub(super) fn is_running(&self) -> bool {
         self.running.is_some()
     }

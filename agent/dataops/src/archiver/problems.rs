@@ -13,7 +13,10 @@ pub(super) const GAP: &str = "the archived log has a gap: later writes cannot be
 pub(super) fn fork(own: &str, open: &[String]) -> Option<String> {
     let others: Vec<&str> = open.iter().map(String::as_str).filter(|id| *id != own).collect();
     let message = match open.len() - others.len() {
-        0 => format!("this cluster writes to the abandoned fork {own}: give it its own backup.store, or turn its backups off"),
+        0 => format!(
+            "this cluster writes to the abandoned fork {own}: turn its backups off, or if it is production, run \
+             `regent repository resolve-fork --keep {own}`"
+        ),
         _ if others.is_empty() => return None,
         _ => format!(
             "another copy of this cluster has written to the repository ({}), so retention is suspended: stop the backups of the \

@@ -3,8 +3,7 @@
 use jiff::Timestamp;
 use regent_archive::catalogue::Base;
 use regent_archive::retention::{Expired, Spans};
-use regent_archive::{BaseId, Dumps, Error, Life, Outline, Overview, Place, Schedule, Scrub, Store, Wish};
-use regent_core::Reason;
+use regent_archive::{Dumps, Error, Life, Outline, Overview, Place, Schedule, Scrub, Store, Wish};
 use regent_node::config::Backup;
 
 use super::inventory::{Current, History, Inventory};
@@ -52,6 +51,12 @@ impl Listed {
         Ok(Self { life, scrub, dumps, stored_dumps })
     }
 
+    async fn outline(&self) -> Result<Outline, Error> {
+        let mut outline = self.life.outline().await?;
+        outline.skip_other_keys();
+        Ok(outline)
+    }
+
     fn history<'a>(&'a self, id: &'a str, outline: &Outline) -> History<'a> {
         History { id, backups: outline.overview(), dumps: &self.stored_dumps, scrub: &self.scrub }
     }
@@ -73,8 +78,9 @@ impl Scope {
     /// `forks` are the open forks of the current history.
     pub(super) async fn scan(&self, forks: &[String], now: Timestamp) -> Result<Scan, Error> {
         let (own, others) = tokio::try_join!(Listed::read(self.place(&self.founding)), self.others())?;
-        let mut outline = own.life.outline().await?;
-        let current = Current { refusal: self.plan(&mut outline).await?, failures: own.life.place.failures().await?, forks };
+        let mut outline = own.outline().await?;
+        let refusal = Box::pin(outline.check(&Wish::Latest, &[])).await?.err().map(|refusal| refusal.why);
+        let current = Current { refusal, failures: own.life.place.failures().await?, forks };
         let clock = outline.retention_clock(&self.backup.keep, now);
         let owned = || others.iter().filter(|(related, ..)| related.is_owned).map(|(_, listed, _)| listed).chain([&own]);
         // A backup that a wrong clock has dated takes no week or month from the others.
@@ -84,7 +90,7 @@ impl Scope {
             Scan { inventory: Inventory::default(), clock, owned: Vec::new(), expiries: Vec::new(), dumps: dumps.collect() };
         let is_restorable = current.refusal.is_none();
         for (related, listed, is_past) in &others {
-            let outline = listed.life.outline().await?;
+            let outline = listed.outline().await?;
             let history = listed.history(&related.id, &outline);
             // Until then its backups may be the only ones for a part of the recovery window.
             let is_superseded = related.superseded_at.or(history.backups.log_end) <= Some(self.backup.keep.window_start(clock));
@@ -106,16 +112,6 @@ impl Scope {
     fn expiry(&self, id: &str, listed: &Listed, outline: &Outline, spans: &Spans, keeps_newest_dump: bool) -> Expiry {
         let expired = outline.expired(spans, &listed.life.names, id == self.founding);
         Expiry { place: self.place(id), expired, dumps: listed.dumps.clone(), keeps_newest_dump }
-    }
-
-    /// Returns why the latest state cannot be restored with this member's key.
-    async fn plan(&self, outline: &mut Outline) -> Result<Option<String>, Error> {
-        let keys = self.store.recipients();
-        let has_other_key = |base: &&Base| !base.manifest.recipients.is_empty() && base.manifest.recipients.is_disjoint(&keys);
-        for id in outline.bases().iter().filter(has_other_key).map(|base| base.id.clone()).collect::<Vec<BaseId>>() {
-            outline.skip(id, &Reason::BackupKeyInvalid.tag("it needs a key that backup.key_file no longer has"));
-        }
-        Ok(Box::pin(outline.check(&Wish::Latest, &[])).await?.err().map(|refusal| refusal.why))
     }
 
     /// The other histories, and whether a restore reads each by itself for earlier times.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use anyhow::ensure;
 use jiff::Timestamp;
-use regent_archive::{Founding, Span, Store, fork};
+use regent_archive::{Damage, Founding, Span, Store, fork};
 use regent_core::Reason;
 use regent_core::backup::BaseStatus;
 use regent_node::clock::instant;
@@ -46,6 +46,7 @@ struct History {
     archived_until: Option<Timestamp>,
     window: Vec<Span>,
     bases: Vec<BaseStatus>,
+    damage: Vec<Damage>,
 }
 
 /// Refuses to pick a history while it has forks that no operator has decided about. Returns the one that was kept.
@@ -76,7 +77,11 @@ pub(super) async fn list(args: &ListArgs) -> anyhow::Result<()> {
 async fn describe(location: &Location, Founding { id, at, .. }: Founding) -> anyhow::Result<History> {
     let place = location.place(&id);
     place.assume(&place.last_scrub().await?.damage);
-    let overview = place.outline().await?.overview();
+    let mut outline = place.outline().await?;
+    if place.is_encrypted() {
+        outline.skip_other_keys();
+    }
+    let overview = outline.overview();
     Ok(History {
         since: at,
         own: location.own.as_ref() == Some(&id),
@@ -85,6 +90,7 @@ async fn describe(location: &Location, Founding { id, at, .. }: Founding) -> any
         archived_until: overview.log_end,
         bases: listed(&overview, ""),
         window: overview.window,
+        damage: overview.damage,
         id,
     })
 }
@@ -122,13 +128,14 @@ impl fmt::Display for History {
         self.forked.iter().try_for_each(|why| writeln!(f, "  forked      {why}"))?;
         self.archived_until.iter().try_for_each(|until| writeln!(f, "  archived    until {until:.0}"))?;
         self.window.iter().try_for_each(|span| writeln!(f, "  restorable  {} to {}", span.from, span.to))?;
-        self.bases.iter().try_for_each(|base| writeln!(f, "  backup      {}", line(base)))
+        self.bases.iter().try_for_each(|base| writeln!(f, "  backup      {}", line(base)))?;
+        self.damage.iter().try_for_each(|damage| writeln!(f, "  DAMAGED     {damage}"))
     }
 }
 
 /// One base backup or dump.
 pub(crate) fn line(base: &BaseStatus) -> String {
-    let (at, mib) = (instant(base.at_ms).unwrap_or_default(), base.bytes.div_ceil(1 << 20));
+    let (at, mib) = (instant(base.at_ms).unwrap_or_default(), base.bytes as f64 / f64::from(1 << 20));
     let state = if base.unusable.is_empty() { String::new() } else { format!(", UNUSABLE: {}", base.unusable) };
-    format!("{} of {at:.3}, by {}, {mib} MiB{state}", base.id, base.member)
+    format!("{} of {at:.3}, by {}, {mib:.1} MiB{state}", base.id, base.member)
 }

@@ -86,7 +86,7 @@ fn print(history: &str, scrub: &Scrub) {
     let (objects, mib) = (scrub.objects, scrub.bytes.div_ceil(1 << 20));
     println!("{history}: read {objects} objects ({mib} MiB), {} damaged", scrub.damage.len());
     if scrub.unchecked > 0 {
-        println!("  {} objects of an earlier release have no checksum. Give their secret key to check them.", scrub.unchecked);
+        println!("  {} encrypted objects have no checksum. Give their secret key to check them.", scrub.unchecked);
     }
     for damage @ Damage { harmless, acknowledged, .. } in &scrub.damage {
         let notes = [(*harmless, " (no restore needs it)"), (*acknowledged, " (acknowledged)")];

@@ -85,9 +85,11 @@ pub(super) async fn run(config: &Config, me: MemberId, choice: &RestorePlan) -> 
     }
 }
 
-/// Records that a drill found nothing to restore. Other errors of its planning say nothing about the backups.
+/// Records that a drill found nothing to restore. Other errors, such as a wrong --key, say nothing about the backups.
 pub(super) async fn record_refusal(member: &str, error: &anyhow::Error) {
-    if let Some(Unrestorable { place: Some(place), .. }) = error.downcast_ref() {
+    if let Some(Unrestorable { place: Some(place), .. }) = error.downcast_ref()
+        && !Reason::BackupKeyInvalid.is_in(&error.to_string())
+    {
         record_unplanned(place, member, error).await;
     }
 }

@@ -69,8 +69,7 @@ async fn verify(args: &Args) -> anyhow::Result<()> {
     let store = Store::open(&args.store.given().context("--store is required")?)?.with_limits(Limits::new(args.threads, None));
     let whose = args.backup_history.clone().map_or(Whose::Named, Whose::Founding);
     let choice = RestorePlan::make(&store, &args.cluster, &whose, &Request::of(Wish::Latest)).await;
-    // A wrong key on the command line says nothing about the backups.
-    if let Some(error) = choice.as_ref().err().filter(|error| !Reason::BackupKeyInvalid.is_in(&error.to_string())) {
+    if let Err(error) = &choice {
         drill::record_refusal(&host_name(), error).await;
     }
     let choice = choice?;

@@ -11,7 +11,8 @@ use crate::place::Place;
 impl Place {
     /// Takes recorded damage for granted. Damage to the catalog itself shows whenever the catalog is read.
     pub fn assume(&self, recorded: &[Damage]) {
-        let is_unread = |damage: &&Damage| damage.part().is_some() || damage.pieces().is_some() || damage.indexed().is_some();
+        let is_in_log = |damage: &Damage| damage.pieces().is_some() || damage.indexed().is_some();
+        let is_unread = |damage: &&Damage| damage.contents_of().is_some() || is_in_log(damage) || damage.object == name::FOUNDING;
         recorded.iter().filter(is_unread).for_each(|damage| self.note(damage.clone()));
     }
 
@@ -32,14 +33,13 @@ impl Outline {
     async fn check_as_read(&mut self, wish: &Wish, suspects: &[Damage]) -> Result<Result<BaseId, Refusal>, Error> {
         loop {
             self.open_for(wish).await?;
-            let plan = match self.catalogue.answer(wish) {
-                Ok(plan) => plan,
-                Err(refusal) => return self.place.check_access().await.map(|()| Err(refusal)),
-            };
-            let before = self.place.noted();
-            self.probe(&plan, suspects).await?;
+            let (answer, before) = (self.catalogue.answer(wish), self.place.noted());
+            match &answer {
+                Ok(plan) => self.probe(plan, suspects).await?,
+                Err(_) => self.probe_nearest(suspects).await?,
+            }
             if self.place.noted() == before {
-                return Ok(Ok(plan.base));
+                return Ok(answer.map(|plan| plan.base));
             }
             self.rebuild(self.bases().to_vec());
             self.open_needed(crate::Catalogue::needed_for_bases).await?;
@@ -60,6 +60,20 @@ impl Outline {
     pub fn skip(&mut self, base: BaseId, why: &str) {
         self.catalogue.unusable.entry(base.clone()).or_insert_with(|| why.to_owned());
         self.skipped.insert(base, why.to_owned());
+    }
+
+    /// Skips the base backups that the store's key does not open. Their manifests tell, so the public key is enough.
+    pub fn skip_other_keys(&mut self) {
+        self.place.with_other_keys(self.bases()).into_iter().for_each(|(id, why)| self.skip(id, &why));
+    }
+
+    /// A refusal names the nearest restorable times, which must not lie in a damaged backup.
+    async fn probe_nearest(&self, suspects: &[Damage]) -> Result<(), Error> {
+        let unread = suspects.iter().filter(|suspect| !suspect.harmless && !self.place.has_noted(&suspect.object));
+        for suspect in unread.filter(|suspect| suspect.base().is_some()) {
+            self.place.recheck(suspect).await?.into_iter().for_each(|damage| self.place.note(damage));
+        }
+        self.place.check_access().await
     }
 
     async fn probe(&self, plan: &Plan, suspects: &[Damage]) -> Result<(), Error> {

@@ -48,7 +48,7 @@ pub(super) async fn search(store: &Store, cluster: &str, whose: &Whose, request:
     let why =
         format!("{} has no backups of a cluster '{cluster}': check the URL and the name (--from in a restore)", store.url());
     ensure!(!all.is_empty(), Reason::NoBaseBackup.tag(why));
-    let (mut meant, others): (Vec<&Founding>, Vec<&Founding>) = all.iter().partition(|history| whose.may_be(&history.id));
+    let (mut meant, mut others): (Vec<&Founding>, Vec<&Founding>) = all.iter().partition(|history| whose.may_be(&history.id));
     if let (Whose::Founding(id), true) = (whose, meant.is_empty()) {
         let why = format!("{} has no backup history '{id}' of a cluster '{cluster}'{}", store.url(), named(&others));
         bail!(Reason::NoBaseBackup.tag(why));
@@ -62,6 +62,8 @@ pub(super) async fn search(store: &Store, cluster: &str, whose: &Whose, request:
             if whose.is_first(&history.id) && found.last().is_some_and(|found| found.answer.found.is_ok()) {
                 break;
             }
+        } else {
+            others.push(history);
         }
     }
     choose(found, whose, request, &named(&others))
@@ -173,5 +175,8 @@ fn named(others: &[&Founding]) -> String {
         return String::new();
     }
     let names = others.iter().rev().take(NAMED).map(|founding| format!("{} (since {})", founding.id, founding.at));
-    format!("; other backup histories have this name, select one with --founding: {}", names.collect::<Vec<_>>().join(", "))
+    format!(
+        "; other backup histories have this name, select one with --backup-history (--founding): {}",
+        names.collect::<Vec<_>>().join(", ")
+    )
 }

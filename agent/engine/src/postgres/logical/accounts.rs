@@ -56,6 +56,11 @@ const FACTS: &str = "SELECT 'role' AS kind, rolname::text AS role, format('CREAT
 const PASSWORDS: &str = "SELECT 'password' AS kind, p.rolname::text AS role, format('ALTER ROLE %I PASSWORD %L', p.rolname, a.rolpassword) AS make, \
     format('ALTER ROLE %I PASSWORD NULL', p.rolname) AS undo FROM people p JOIN pg_authid a USING (oid) WHERE a.rolpassword IS NOT NULL";
 
+/// From PostgreSQL 15 on.
+const PARAMETER_GRANTS: &str = "SELECT coalesce(rolname::text, '') AS role, format('GRANT %s ON PARAMETER %I TO %s%s', privilege_type, \
+    parname, coalesce(quote_ident(rolname), 'PUBLIC'), CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END) AS make \
+    FROM pg_parameter_acl, aclexplode(paracl) LEFT JOIN people p ON p.oid = grantee WHERE grantee = 0 OR p.oid IS NOT NULL";
+
 /// What sessions begin with, but for the one that is the move's.
 const SETTINGS: &str = "SELECT coalesce(p.rolname::text, '') AS role, d.datname::text AS database, setting FROM pg_db_role_setting s \
     LEFT JOIN people p ON p.oid = s.setrole LEFT JOIN moved d ON d.oid = s.setdatabase, unnest(s.setconfig) setting \
@@ -103,9 +108,11 @@ pub(in crate::postgres) async fn script(session: &mut Lease<'_>) -> Result<Strin
     let named = "SELECT rolname::text AS role, format('CREATE ROLE %I', rolname) AS make FROM pg_roles WHERE rolname ~ '^regent(_|$)' \
         AND (oid = 10 OR oid IN (SELECT refobjid FROM pg_shdepend UNION SELECT roleid FROM pg_auth_members))";
     let own = session.rows(named).await?;
+    let has_parameters = !session.rows("SELECT WHERE to_regclass('pg_catalog.pg_parameter_acl') IS NOT NULL").await?.is_empty();
+    let parameters = if has_parameters { session.rows(&format!("{PEOPLE} {PARAMETER_GRANTS}")).await? } else { Vec::new() };
     let facts = facts(session, &format!("{PEOPLE}, moved AS (SELECT * FROM pg_database WHERE false)"), true).await?;
-    let own = own.iter().map(|row| (row.text("role"), row.text("make")));
-    let statements = own.chain(facts.iter().map(|fact| (fact.role.as_str(), fact.make.as_str())));
+    let [own, parameters] = [&own, &parameters].map(|rows| rows.iter().map(|row| (row.text("role"), row.text("make"))));
+    let statements = own.chain(facts.iter().map(|fact| (fact.role.as_str(), fact.make.as_str()))).chain(parameters);
     let if_new =
         |(role, make)| format!("SELECT {} WHERE {} <> ALL (:'existing'::text[]) \\gexec\n", literal(make), literal(role));
     Ok("SELECT array_agg(rolname) AS existing FROM pg_roles \\gset\n".to_owned() + &statements.map(if_new).collect::<String>())
