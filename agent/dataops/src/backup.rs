@@ -4,6 +4,7 @@ pub(crate) mod base;
 mod copy_limits;
 mod donor;
 pub(crate) mod heartbeat;
+pub(crate) mod identity;
 pub(crate) mod keyring;
 mod logical;
 pub(crate) mod parameters;
@@ -22,9 +23,7 @@ use regent_node::config::source::Source;
 use regent_node::state::backup_history;
 use regent_supervisor::cluster_marker;
 
-use crate::command::{StoreArgs, block_on};
-use crate::restore::history;
-use crate::restore::temporary::Cancelled;
+use crate::command::{Cancelled, StoreArgs, block_on};
 use crate::{free_space, scratch};
 
 #[derive(clap::Args)]
@@ -65,7 +64,7 @@ async fn backup(args: &Args, config: &Config) -> anyhow::Result<()> {
     scratch::check_unused(config, scratch::BASE)?;
     let made = base::make(config, me, &donor, &place).await;
     report::leave(config.exchange(), &store);
-    let current = history::current(config).await.filter(|current| *current != history);
+    let current = identity::current_history(config).await.filter(|current| *current != history);
     if let (Ok(base), Some(fork)) = (&made, current.filter(|current| fork::root(current) == fork::root(&history))) {
         place.delete_base(base).await?;
         anyhow::bail!(Reason::BackupForked.tag(format!("the cluster moved to the backup history {fork} meanwhile: try again")));

@@ -8,6 +8,7 @@ use regent_core::Reason;
 use regent_node::config::Config;
 use regent_node::logs;
 use regent_node::logs::LogFormat;
+use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(clap::Args)]
 pub(crate) struct StoreArgs {
@@ -51,4 +52,18 @@ pub(crate) fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow
     regent_consensus::tls::install_provider();
     // One thread: the private server is bound to the one that starts it.
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cancelled by a signal")]
+pub(crate) struct Cancelled;
+
+pub(crate) async fn cancellable<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    tokio::select! {
+        biased;
+        _ = interrupt.recv() => Err(Cancelled.into()),
+        _ = terminate.recv() => Err(Cancelled.into()),
+        done = work => done,
+    }
 }

@@ -10,12 +10,11 @@ use regent_core::Reason;
 use regent_core::backup::BaseStatus;
 use regent_node::config::source::Source;
 
-use crate::archiver::inventory::listed;
-use crate::command::block_on;
+use crate::command::{block_on, cancellable};
 use crate::progress::ProgressReport;
 use crate::repository::forks;
+use crate::repository::listing::{line, listed};
 use crate::repository::location::{Location, LocationArgs};
-use crate::restore::temporary::cancellable;
 
 const EXAMPLES: &str = "Examples:
   regent dump create --config regent.yaml
@@ -98,7 +97,7 @@ async fn list(location: &LocationArgs, json: bool) -> anyhow::Result<()> {
     } else if all.is_empty() {
         println!("There is no dump. Set `backup.dump_at`, or run `regent dump create`.");
     } else {
-        all.iter().for_each(|dump| println!("{}, in history {}", forks::line(dump), dump.founding));
+        all.iter().for_each(|dump| println!("{}, in history {}", line(dump), dump.founding));
     }
     Ok(())
 }
@@ -111,7 +110,7 @@ async fn export(args: &ExportArgs) -> anyhow::Result<()> {
     );
     let location = args.location.open().await?;
     let dump = choose(args, &location).await?;
-    eprintln!("Exporting {}", forks::line(&dump));
+    eprintln!("Exporting {}", line(&dump));
     let (place, id) = (location.place(&dump.founding), dump.id.parse().map_err(anyhow::Error::msg)?);
     match output {
         Some(file) => to_file(&place, &id, file).await,
@@ -135,7 +134,7 @@ async fn choose(args: &ExportArgs, location: &Location) -> anyhow::Result<BaseSt
         ensure!(is_clear && !all.is_empty(), refusal("there are dumps in other backup histories, so select one with --dump"));
     }
     while let Some(dump) = all.pop_if(|dump| !dump.unusable.is_empty()) {
-        eprintln!("WARNING: skipping {}", forks::line(&dump));
+        eprintln!("WARNING: skipping {}", line(&dump));
     }
     all.pop().with_context(|| refusal("there is no usable dump"))
 }

@@ -1,6 +1,7 @@
 //! `regent repository`: maintains the backup repository itself.
 
 pub(crate) mod forks;
+pub(crate) mod listing;
 pub(crate) mod location;
 pub(crate) mod related;
 mod scrub;

@@ -7,7 +7,7 @@
 //! The data directory counts as empty until the last step, so an interrupted restore never serves incomplete data.
 
 mod drill;
-pub(crate) mod history;
+mod history;
 mod online;
 mod partial;
 mod plan;
@@ -16,7 +16,7 @@ mod rollback;
 pub mod snapshot;
 mod tablespace_mapping;
 mod target;
-pub(crate) mod temporary;
+mod temporary;
 mod time;
 pub mod verify;
 
@@ -35,6 +35,7 @@ use regent_node::config::Config;
 use regent_node::config::source::Source;
 use regent_node::pod;
 
+use crate::backup::identity::current_history;
 use crate::command::{StoreArgs, block_on};
 
 const EXAMPLES: &str = "Examples:
@@ -235,7 +236,7 @@ async fn choose(args: &Args, config: &Config, request: &Request) -> anyhow::Resu
     let store = Store::open(&args.store.settings(config)?)?.with_limits(limits);
     let cluster = args.from.as_deref().unwrap_or(&config.cluster);
     // A drill tests what this member writes, also while a fork is open.
-    let own = if args.wish.drill && args.from.is_none() { history::current(config).await } else { None };
+    let own = if args.wish.drill && args.from.is_none() { current_history(config).await } else { None };
     let whose = history::whose(config, args.from.as_deref(), args.founding.as_deref().or(own.as_deref())).await;
     let mut choice = RestorePlan::make(&store, cluster, &whose, request).await?;
     let engine = choice.base.manifest.engine;

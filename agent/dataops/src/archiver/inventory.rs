@@ -11,6 +11,7 @@ use super::drill_schedule::DrillSchedule;
 use super::periodic::Timing;
 use super::problems;
 use super::scan::Scope;
+use crate::repository::listing::listed;
 
 /// A copied backup is verified soon after its upload, or not at all.
 const VERIFIED_WITHIN: SignedDuration = SignedDuration::from_hours(2);
@@ -175,23 +176,6 @@ impl Inventory {
                 format!("no backup since {} is verified: enable restore drills, or run `regent verify-backup`", oldest.id);
         }
     }
-}
-
-/// The base backups or dumps of one history. Damage withdraws their verification.
-pub(crate) fn listed(overview: &Overview, founding: &str) -> Vec<BaseStatus> {
-    let status = |base: &Base| BaseStatus {
-        id: base.id.to_string(),
-        at_ms: ms(base.manifest.at),
-        member: base.manifest.member.clone(),
-        bytes: base.manifest.bytes,
-        stored: base.manifest.stored,
-        verified: base.verified.is_some() && !overview.unusable.contains_key(&base.id),
-        encrypted: base.manifest.encrypted,
-        founding: founding.to_owned(),
-        version: base.manifest.server_version.clone(),
-        unusable: overview.unusable.get(&base.id).cloned().unwrap_or_default(),
-    };
-    overview.bases.iter().map(status).collect()
 }
 
 /// A base backup can be newer than the end of the archived log. The time between them is not lost: the next upload covers it.

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use jiff::Timestamp;
 use regent_archive::fork::{self, Fork, Promotion};
 use regent_archive::{Error, Founding, Place, Reign, Serving, Shipped, Shipper};
-use regent_core::state::{AppointReason, Outcome};
+use regent_core::state::AppointReason;
 use regent_core::view::ClusterView;
 use regent_core::{Epoch, Position};
 use regent_node::state::backup_history;
@@ -17,6 +17,7 @@ use super::disposals::Disposals;
 use super::host_monitor::HostMonitor;
 use super::retention::Retention;
 use super::scan::Scope;
+use crate::backup::identity::promotions;
 use crate::repository::related;
 
 /// Between two searches for epochs of another copy of the cluster.
@@ -41,12 +42,6 @@ struct Suspicion {
     since: Instant,
     /// Of the new history. It stays the same if creating it takes several attempts.
     id: String,
-}
-
-/// The cluster's promotions, oldest first.
-pub(crate) fn promotions(view: &ClusterView) -> impl DoubleEndedIterator<Item = Promotion> {
-    let began = view.history.iter().filter(|entry| entry.outcome != Outcome::GivenUp);
-    began.map(|entry| Promotion::new(Reign { generation: view.generation, epoch: entry.epoch }, entry.at_ms))
 }
 
 impl Archive {

@@ -16,8 +16,8 @@ use regent_node::server::temporary::TemporaryServer;
 
 use super::base::{bring, make_pipe};
 use super::start_time::manifest_at;
+use crate::command::cancellable;
 use crate::progress::ProgressReport;
-use crate::restore::temporary::cancellable;
 use crate::scratch;
 use crate::server_cache::modest;
 

@@ -38,7 +38,7 @@ pub(super) async fn manifest_at(config: &Config, position: Position) -> anyhow::
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await.ok();
     Ok(Manifest {
         member: config.member.name.clone(),
-        promotion: view.and_then(|view| crate::archiver::primary::promotions(&view).next_back()),
+        promotion: view.and_then(|view| super::identity::promotions(&view).next_back()),
         schedule: config.backup.as_ref().map(|backup| backup.at.clone().unwrap_or_default()),
         ..Manifest::new(config.engine, position, at)
     })

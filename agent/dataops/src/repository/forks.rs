@@ -7,11 +7,10 @@ use jiff::Timestamp;
 use regent_archive::{Damage, Founding, Span, Store, fork};
 use regent_core::Reason;
 use regent_core::backup::BaseStatus;
-use regent_node::clock::instant;
 use serde::Serialize;
 
+use super::listing::{line, listed};
 use super::location::{Location, LocationArgs};
-use crate::archiver::inventory::listed;
 
 #[derive(clap::Args)]
 pub(super) struct ListArgs {
@@ -131,11 +130,4 @@ impl fmt::Display for History {
         self.bases.iter().try_for_each(|base| writeln!(f, "  backup      {}", line(base)))?;
         self.damage.iter().try_for_each(|damage| writeln!(f, "  DAMAGED     {damage}"))
     }
-}
-
-/// One base backup or dump.
-pub(crate) fn line(base: &BaseStatus) -> String {
-    let (at, mib) = (instant(base.at_ms).unwrap_or_default(), base.bytes as f64 / f64::from(1 << 20));
-    let state = if base.unusable.is_empty() { String::new() } else { format!(", UNUSABLE: {}", base.unusable) };
-    format!("{} of {at:.3}, by {}, {mib:.1} MiB{state}", base.id, base.member)
 }

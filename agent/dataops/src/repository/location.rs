@@ -8,6 +8,7 @@ use regent_node::config::source::Source;
 use regent_node::state::backup_status;
 
 use super::related;
+use crate::backup::identity::current_history;
 use crate::command::StoreArgs;
 
 #[derive(clap::Args)]
@@ -39,7 +40,7 @@ impl LocationArgs {
             return Ok(Location { store: Store::open(&settings)?, cluster, config: None, own: None });
         }
         let config = self.source.load_for_backups()?;
-        let (store, own) = (Store::open(&self.store.settings(&config)?)?, crate::restore::history::current(&config).await);
+        let (store, own) = (Store::open(&self.store.settings(&config)?)?, current_history(&config).await);
         Ok(Location { store, cluster: config.cluster.clone(), config: Some(config), own })
     }
 }

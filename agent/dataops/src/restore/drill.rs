@@ -14,7 +14,8 @@ use serde::Serialize;
 
 use super::made;
 use super::plan::{RestorePlan, Unrestorable};
-use super::temporary::{self, Cancelled};
+use super::temporary;
+use crate::command::Cancelled;
 use crate::scratch;
 
 /// For reading all tables.

@@ -28,12 +28,6 @@ pub(super) async fn whose(config: &Config, from: Option<&str>, founding: Option<
     }
 }
 
-/// The history that this member writes to. `None` unless its agent runs.
-pub(crate) async fn current(config: &Config) -> Option<String> {
-    let Whose::Own(cluster_id, Some(life)) = whose(config, None, None).await else { return None };
-    Some(regent_node::state::backup_history::current(config.exchange(), &cluster_id, life))
-}
-
 /// What lies on this member's disks says it, also where a restore was interrupted that had set it aside.
 pub(super) fn own(config: &Config) -> Option<String> {
     let both = |path: &Path| [path.to_owned(), with_suffix(path, BEFORE)];

@@ -6,17 +6,13 @@ use regent_engine::Secret;
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_sys::file::with_suffix;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::plan::RestorePlan;
 use super::replay::Restored;
 use super::target::{Target, see_room};
+use crate::command::cancellable;
 use crate::scratch;
 use crate::server_cache::modest;
-
-#[derive(Debug, thiserror::Error)]
-#[error("cancelled by a signal")]
-pub(crate) struct Cancelled;
 
 /// Restores into the scratch directory with this `end`, and runs `work` on a server there. Removes the copy whatever happens.
 pub(super) async fn with_restored<T>(
@@ -43,14 +39,4 @@ pub(super) async fn with_restored<T>(
     }));
     let (done, removed) = (done.await, remove().await);
     done.and_then(|done| removed.map(|()| done))
-}
-
-pub(crate) async fn cancellable<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    tokio::select! {
-        biased;
-        _ = interrupt.recv() => Err(Cancelled.into()),
-        _ = terminate.recv() => Err(Cancelled.into()),
-        done = work => done,
-    }
 }

@@ -1,0 +1,21 @@
+//! What ties a backup to one copy of a cluster: its backup history, and the promotions in its Raft state.
+
+use regent_archive::fork::Promotion;
+use regent_archive::{Agent, Reign};
+use regent_core::state::Outcome;
+use regent_core::view::ClusterView;
+use regent_node::config::Config;
+use regent_node::state::backup_history;
+
+/// The history that this member writes to. `None` unless its agent runs.
+pub(crate) async fn current_history(config: &Config) -> Option<String> {
+    let view = Agent::new(config.listen.host, config.listen.api).ok()?.cluster().await.ok()?;
+    let is_member = view.name == config.cluster && !view.cluster_id.is_empty();
+    is_member.then(|| backup_history::current(config.exchange(), &view.cluster_id, view.life))
+}
+
+/// The cluster's promotions, oldest first.
+pub(crate) fn promotions(view: &ClusterView) -> impl DoubleEndedIterator<Item = Promotion> {
+    let began = view.history.iter().filter(|entry| entry.outcome != Outcome::GivenUp);
+    began.map(|entry| Promotion::new(Reign { generation: view.generation, epoch: entry.epoch }, entry.at_ms))
+}
