@@ -64,6 +64,12 @@ backup:
   at: ""
   # -- When a restore drill runs: a schedule as above, or "off". Empty: daily, an hour before a base backup.
   drillAt: ""
+  # -- When the repository is scrubbed: a schedule as above, or "off". Empty: 7 days after the last scrub.
+  scrubAt: ""
+  # -- MiB per second that a scrub downloads. 0: 32.
+  scrubRateMB: 0
+  # -- When a replica takes a logical dump: a schedule as above. Empty: never.
+  dumpAt: ""
   # -- Retention in days, weeks and months.
   keep: 7d 4w 12m
   # -- Disposal deadline, such as 90d: running pods delete older backups, even the last one. `keep` must fit within it.

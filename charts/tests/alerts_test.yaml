@@ -702,6 +702,44 @@ tests:
         expr: 'ALERTS{alertname="RegentBackupOld", alertstate="firing"}'
         exp_samples:
           - { labels: 'ALERTS{alertname="RegentBackupOld", alertstate="firing", cluster="c", namespace="shop", severity="warning"}', value: 1 }
+  - name: RegentBackupOld, by a schedule that is not daily
+    interval: 4m
+    input_series:
+      - { series: 'regent_backup_base_timestamp_seconds{namespace="shop",cluster="c",member="c-0"}', values: '0x500' }
+      - { series: 'regent_backup_base_due_timestamp_seconds{namespace="shop",cluster="c",member="c-0"}', values: '100800x500' }
+    promql_expr_test:
+      - eval_time: 27h
+        expr: 'ALERTS{alertname="RegentBackupOld", alertstate="firing"}'
+        exp_samples: []
+      - eval_time: 29h
+        expr: 'ALERTS{alertname="RegentBackupOld", alertstate="firing"}'
+        exp_samples:
+          - { labels: 'ALERTS{alertname="RegentBackupOld", alertstate="firing", cluster="c", namespace="shop", severity="warning"}', value: 1 }
+  - name: RegentBackupBehind, by a long upload interval
+    interval: 1m
+    input_series:
+      - { series: 'regent_backup_restorable_timestamp_seconds{namespace="shop",cluster="c",member="c-0"}', values: '0x40' }
+      - { series: 'regent_backup_interval_seconds{namespace="shop",cluster="c",member="c-0"}', values: '1200x40' }
+    promql_expr_test:
+      - eval_time: 20m
+        expr: 'ALERTS{alertname="RegentBackupBehind", alertstate="firing"}'
+        exp_samples: []
+      - eval_time: 30m
+        expr: 'ALERTS{alertname="RegentBackupBehind", alertstate="firing"}'
+        exp_samples:
+          - { labels: 'ALERTS{alertname="RegentBackupBehind", alertstate="firing", cluster="c", namespace="shop", severity="critical"}', value: 1 }
+  - name: RegentBackupProblem, when the status reports one
+    interval: 1m
+    input_series:
+      - { series: 'regent_backup_problem{namespace="shop",cluster="c",member="c-0"}', values: '0x20 1x20' }
+    promql_expr_test:
+      - eval_time: 15m
+        expr: 'ALERTS{alertname="RegentBackupProblem", alertstate="firing"}'
+        exp_samples: []
+      - eval_time: 35m
+        expr: 'ALERTS{alertname="RegentBackupProblem", alertstate="firing"}'
+        exp_samples:
+          - { labels: 'ALERTS{alertname="RegentBackupProblem", alertstate="firing", cluster="c", namespace="shop", severity="warning"}', value: 1 }
   - name: RegentBackupGap, when log was lost
     interval: 1m
     input_series:

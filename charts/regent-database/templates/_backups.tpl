@@ -3,8 +3,8 @@
 {{- $all := dict }}
 {{- with .Values.backup }}
 {{- if .store }}
-{{- $all = dict "backup-store" .store "backup-secret" .secret "backup-key-secret" .keySecret "backup-at" .at "backup-drill-at" .drillAt "backup-keep" .keep "backup-dispose-after" .disposeAfter "backup-memory" .memory "backup-interval" (toString .intervalSeconds) }}
-{{- $all = merge $all (dict "backup-full-every-days" (int .fullEveryDays) "backup-method" .method "backup-threads" (int .threads) "backup-max-rate-mb" (int .maxRateMB) "backup-replay-cache-mb" (int .replayCacheMB) "backup-cpu" .cpu) }}
+{{- $all = dict "backup-store" .store "backup-secret" .secret "backup-key-secret" .keySecret "backup-at" .at "backup-drill-at" .drillAt "backup-scrub-at" .scrubAt "backup-dump-at" .dumpAt "backup-keep" .keep "backup-dispose-after" .disposeAfter "backup-memory" .memory "backup-interval" (toString .intervalSeconds) }}
+{{- $all = merge $all (dict "backup-full-every-days" (int .fullEveryDays) "backup-method" .method "backup-threads" (int .threads) "backup-max-rate-mb" (int .maxRateMB) "backup-scrub-rate-mb" (int .scrubRateMB) "backup-replay-cache-mb" (int .replayCacheMB) "backup-cpu" .cpu) }}
 {{- end }}
 {{- end }}
 {{- with .Values.from }}

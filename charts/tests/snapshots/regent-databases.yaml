@@ -183,6 +183,11 @@ automountServiceAccountToken: false
                         "nullable": true,
                         "type": "string"
                       },
+                      "dumpAt": {
+                        "description": "When a replica takes a logical dump: a schedule as for `at`, or \"off\". Default: \"off\".",
+                        "nullable": true,
+                        "type": "string"
+                      },
                       "fullEveryDays": {
                         "description": "Days between full backups. The backups in between are incremental. Default: every backup is full.",
                         "format": "int32",
@@ -251,6 +256,19 @@ automountServiceAccountToken: false
                           "storage"
                         ],
                         "type": "object"
+                      },
+                      "scrubAt": {
+                        "description": "When the repository is scrubbed: a schedule as for `at`, or \"off\". Default: 7 days after the last scrub.",
+                        "nullable": true,
+                        "type": "string"
+                      },
+                      "scrubRateMB": {
+                        "description": "MiB per second that a scrub downloads. Default: 32.",
+                        "format": "int32",
+                        "maximum": 1000000.0,
+                        "minimum": 1.0,
+                        "nullable": true,
+                        "type": "integer"
                       },
                       "secret": {
                         "description": "Secret with the repository's options and credentials, and ca.crt for a private CA. Default: the identity of the pods'\nservice account.",
@@ -774,6 +792,11 @@ automountServiceAccountToken: false
                         "nullable": true,
                         "type": "string"
                       },
+                      "dumpAt": {
+                        "description": "When a replica takes a logical dump: a schedule as for `at`, or \"off\". Default: \"off\".",
+                        "nullable": true,
+                        "type": "string"
+                      },
                       "fullEveryDays": {
                         "description": "Days between full backups. The backups in between are incremental. Default: every backup is full.",
                         "format": "int32",
@@ -842,6 +865,19 @@ automountServiceAccountToken: false
                           "storage"
                         ],
                         "type": "object"
+                      },
+                      "scrubAt": {
+                        "description": "When the repository is scrubbed: a schedule as for `at`, or \"off\". Default: 7 days after the last scrub.",
+                        "nullable": true,
+                        "type": "string"
+                      },
+                      "scrubRateMB": {
+                        "description": "MiB per second that a scrub downloads. Default: 32.",
+                        "format": "int32",
+                        "maximum": 1000000.0,
+                        "minimum": 1.0,
+                        "nullable": true,
+                        "type": "integer"
                       },
                       "secret": {
                         "description": "Secret with the repository's options and credentials, and ca.crt for a private CA. Default: the identity of the pods'\nservice account.",
@@ -1398,7 +1434,7 @@ automountServiceAccountToken: false
                   },
                   "state": {
                     "default": "",
-                    "description": "Waiting, Making, Ready, or Verified: a server was started on the stored backup and read it. A snapshot is Taken until it\nis verified, Failed if verification fails, and Ready if verification could not run.",
+                    "description": "Waiting, Making, Ready, or Verified: a server was started on the stored backup and read it. A snapshot is Taken until it\nis verified, Failed if verification fails, and Ready if verification could not run. A base backup is Unusable while it is\ndamaged or needs another key.",
                     "type": "string"
                   },
                   "stored": {

@@ -4395,7 +4395,9 @@ spec:
     - name: regent-backups
       rules:
         - alert: RegentBackupBehind
-          expr: max by (namespace, cluster) (time() - regent_backup_restorable_timestamp_seconds) > 300
+          expr: >-
+            max by (namespace, cluster) (time() - regent_backup_restorable_timestamp_seconds) > 300
+            unless on (namespace, cluster) time() - regent_backup_restorable_timestamp_seconds < regent_backup_interval_seconds + 300
           for: 2m
           labels: { severity: critical }
           annotations:
@@ -4414,7 +4416,11 @@ spec:
             description: No archive process runs beside the primary, or there is no primary.
             runbook: docs/backup/backups.md#what-to-watch
         - alert: RegentBackupOld
-          expr: max by (namespace, cluster) (time() - regent_backup_base_timestamp_seconds) > 26 * 3600
+          # Agents before 0.4.0 do not export their schedule.
+          expr: >-
+            max by (namespace, cluster) (
+            (time() - regent_backup_base_timestamp_seconds and regent_backup_base_due_timestamp_seconds < time())
+            or (time() - regent_backup_base_timestamp_seconds > 26 * 3600 unless regent_backup_base_due_timestamp_seconds))
           for: 10m
           labels: { severity: warning }
           annotations:
@@ -4425,6 +4431,7 @@ spec:
           expr: >-
             max by (namespace, cluster) (regent_backup_base_timestamp_seconds)
             > max by (namespace, cluster) (regent_backup_verified_timestamp_seconds)
+            unless on (namespace, cluster) regent_backup_verification_due_timestamp_seconds > time() + 2 * 3600
           for: 2h
           labels: { severity: warning }
           annotations:
@@ -4439,6 +4446,14 @@ spec:
             summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the last restore or restore drill failed"
             description: The backups may not be restorable. regentctl backup status gives the cause.
             runbook: docs/backup/backups.md#restore-drills
+        - alert: RegentBackupProblem
+          expr: max by (namespace, cluster) (regent_backup_problem) > 0
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the backups need attention"
+            description: A backup or dump failed, or the repository is damaged or has forked. regentctl backup status gives the cause.
+            runbook: docs/backup/backups.md#what-to-watch
         - alert: RegentBackupGap
           expr: max by (namespace, cluster) (regent_backup_gaps) > 0
           for: 10m

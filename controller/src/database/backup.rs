@@ -68,7 +68,8 @@ pub enum Method {
 #[serde(rename_all = "camelCase", default)]
 pub struct BackupState {
     /// Waiting, Making, Ready, or Verified: a server was started on the stored backup and read it. A snapshot is Taken until it
-    /// is verified, Failed if verification fails, and Ready if verification could not run.
+    /// is verified, Failed if verification fails, and Ready if verification could not run. A base backup is Unusable while it is
+    /// damaged or needs another key.
     pub state: String,
     /// Its ID in the backup repository.
     pub id: String,

@@ -61,7 +61,7 @@ pub(super) fn of_backup(state: &BackupState, now: &str) -> Vec<Condition> {
     let verdict = match state.state.as_str() {
         "" => (Health::Reconciling, "Pending", PENDING),
         done @ ("Ready" | "Verified") => (Health::Ready, done, state.says.as_str()),
-        "Failed" => (Health::Stalled, "Failed", state.says.as_str()),
+        failed @ ("Failed" | "Unusable") => (Health::Stalled, failed, state.says.as_str()),
         other => (Health::Reconciling, other, state.says.as_str()),
     };
     conditions(verdict, &state.conditions, now)

@@ -285,6 +285,8 @@ fn annotations(database: &Database, Shape { storage, from, older, had, own_user,
         say("backup-key-secret", backup.key_secret.as_deref());
         say("backup-at", backup.at.as_deref());
         say("backup-drill-at", backup.drill_at.as_deref());
+        say("backup-scrub-at", backup.scrub_at.as_deref());
+        say("backup-dump-at", backup.dump_at.as_deref());
         say("backup-keep", backup.keep.as_deref());
         say("backup-method", backup.method.as_deref());
         say("backup-cpu", backup.cpu.as_deref());
@@ -293,6 +295,7 @@ fn annotations(database: &Database, Shape { storage, from, older, had, own_user,
             ("backup-full-every-days", backup.full_every_days),
             ("backup-threads", backup.threads),
             ("backup-max-rate-mb", backup.max_rate_mb),
+            ("backup-scrub-rate-mb", backup.scrub_rate_mb),
             ("backup-replay-cache-mb", backup.replay_cache_mb),
         ] {
             say(name, number.map(|number| number.to_string()).as_deref());

@@ -56,6 +56,8 @@ const KEY: &str = "regent.dev/backup-key-secret";
 const INTERVAL: &str = "regent.dev/backup-interval";
 const AT: &str = "regent.dev/backup-at";
 const DRILL_AT: &str = "regent.dev/backup-drill-at";
+const SCRUB_AT: &str = "regent.dev/backup-scrub-at";
+const DUMP_AT: &str = "regent.dev/backup-dump-at";
 const KEEP: &str = "regent.dev/backup-keep";
 const DISPOSE_AFTER: &str = "regent.dev/backup-dispose-after";
 pub(super) const MEMORY: &str = "regent.dev/backup-memory";
@@ -64,8 +66,8 @@ const FROM_SECRET: &str = "regent.dev/from-secret";
 const FROM_KEY: &str = "regent.dev/from-key-secret";
 
 /// All of them.
-pub(crate) const NAMES: [&str; 12] =
-    [STORE, SECRET, KEY, INTERVAL, AT, DRILL_AT, KEEP, DISPOSE_AFTER, MEMORY, FROM, FROM_SECRET, FROM_KEY];
+pub(crate) const NAMES: [&str; 14] =
+    [STORE, SECRET, KEY, INTERVAL, AT, DRILL_AT, SCRUB_AT, DUMP_AT, KEEP, DISPOSE_AFTER, MEMORY, FROM, FROM_SECRET, FROM_KEY];
 
 /// Before the identity of a snapshot, in [`FROM`]. Behind a `+` may stand the folder of a cluster, whose log is added.
 pub(crate) const SNAPSHOT: &str = "snapshot:";
@@ -90,7 +92,7 @@ pub(crate) fn read(all: &BTreeMap<String, String>) -> Result<Backups, Refusal> {
     let kept = match all.get(STORE) {
         Some(url) => Some(backup_tuning::read(all, kept(all, url)?)?),
         None => {
-            if let Some(name) = [SECRET, KEY, INTERVAL, AT, DRILL_AT, KEEP, DISPOSE_AFTER, MEMORY]
+            if let Some(name) = [SECRET, KEY, INTERVAL, AT, DRILL_AT, SCRUB_AT, DUMP_AT, KEEP, DISPOSE_AFTER, MEMORY]
                 .into_iter()
                 .chain(backup_tuning::NAMES)
                 .find(|name| all.contains_key(*name))
@@ -138,11 +140,12 @@ fn kept(all: &BTreeMap<String, String>, url: &str) -> Result<BackupPolicy, Refus
         check_time(AT, text)?;
         plan["at"] = json!(text);
     }
-    if let Some(text) = all.get(DRILL_AT) {
+    for (name, key) in [(DRILL_AT, "drill_at"), (SCRUB_AT, "scrub_at"), (DUMP_AT, "dump_at")] {
+        let Some(text) = all.get(name) else { continue };
         if text != "off" {
-            check_time(DRILL_AT, text)?;
+            check_time(name, text)?;
         }
-        plan["drill_at"] = json!(text);
+        plan[key] = json!(text);
     }
     if let Some(text) = all.get(KEEP) {
         plan["keep"] = keep(text)?;

@@ -14,15 +14,17 @@ const FULL_EVERY_DAYS: &str = "regent.dev/backup-full-every-days";
 const METHOD: &str = "regent.dev/backup-method";
 const THREADS: &str = "regent.dev/backup-threads";
 const MAX_RATE: &str = "regent.dev/backup-max-rate-mb";
+const SCRUB_RATE: &str = "regent.dev/backup-scrub-rate-mb";
 const REPLAY_CACHE: &str = "regent.dev/backup-replay-cache-mb";
 const CPU: &str = "regent.dev/backup-cpu";
-pub(super) const NAMES: [&str; 6] = [FULL_EVERY_DAYS, METHOD, THREADS, MAX_RATE, REPLAY_CACHE, CPU];
+pub(super) const NAMES: [&str; 7] = [FULL_EVERY_DAYS, METHOD, THREADS, MAX_RATE, SCRUB_RATE, REPLAY_CACHE, CPU];
 
 /// Annotation, key in the configuration file, and valid values.
-const NUMBERS: [(&str, &str, RangeInclusive<u64>); 4] = [
+const NUMBERS: [(&str, &str, RangeInclusive<u64>); 5] = [
     (FULL_EVERY_DAYS, "full_every_days", 1..=365),
     (THREADS, "threads", 1..=64),
     (MAX_RATE, "max_rate_mb", 1..=1_000_000),
+    (SCRUB_RATE, "scrub_rate_mb", 1..=1_000_000),
     (REPLAY_CACHE, "replay_cache_mb", 32..=1_000_000),
 ];
 const THREAD_MIB: u64 = 50;

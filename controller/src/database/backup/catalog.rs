@@ -137,7 +137,13 @@ pub(crate) fn record(database: &Database, name: &str) -> Object {
 
 fn state_of(base: &BaseStatus) -> BackupState {
     BackupState {
-        state: if base.verified { "Verified" } else { "Ready" }.to_owned(),
+        state: match (base.unusable.is_empty(), base.verified) {
+            (false, _) => "Unusable",
+            (true, true) => "Verified",
+            (true, false) => "Ready",
+        }
+        .to_owned(),
+        says: base.unusable.clone(),
         id: base.id.clone(),
         at: written(base.at_ms.div_ceil(1000) * 1000),
         stored: size(base.stored),

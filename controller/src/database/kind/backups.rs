@@ -30,6 +30,16 @@ pub struct Backup {
     /// When a restore drill runs: a schedule as for `at`, or "off". Default: daily, an hour before a base backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drill_at: Option<String>,
+    /// When the repository is scrubbed: a schedule as for `at`, or "off". Default: 7 days after the last scrub.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scrub_at: Option<String>,
+    /// MiB per second that a scrub downloads. Default: 32.
+    #[serde(default, rename = "scrubRateMB", skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 1_000_000))]
+    pub scrub_rate_mb: Option<i32>,
+    /// When a replica takes a logical dump: a schedule as for `at`, or "off". Default: "off".
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dump_at: Option<String>,
     /// Retention in days, weeks and months: "7d 4w 12m".
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<String>,
