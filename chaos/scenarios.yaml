@@ -294,6 +294,43 @@ rows:
     needs: [root, micromamba]
     seconds: 480
     run: chaos/data/run.sh $ENGINE test_released.py
+  - name: damaged-repository/data
+    needs: [root, micromamba]
+    seconds: 600
+    run: chaos/archive-s3.sh chaos/data/run.sh $ENGINE test_damaged_repository.py -k 'without and (part or manifest or log)'
+  - name: damaged-repository/records
+    needs: [root, micromamba]
+    seconds: 720
+    run: chaos/archive-s3.sh chaos/data/run.sh $ENGINE test_damaged_repository.py -k 'without and not (part or manifest or log)'
+  - name: damaged-repository/scrub
+    needs: [root, micromamba]
+    seconds: 600
+    run: chaos/archive-s3.sh chaos/data/run.sh $ENGINE test_damaged_repository.py -k 'not without'
+  - name: backups/forks
+    needs: [root]
+    seconds: 400
+    run: chaos/data/run.sh $ENGINE test_forks.py
+  - name: backups/status
+    needs: [root]
+    seconds: 600
+    run: chaos/data/run.sh $ENGINE test_backup_status.py
+  - name: backups/dumps
+    needs: [root]
+    seconds: 180
+    run: chaos/data/run.sh $ENGINE test_dumps.py
+  - name: backups/keyring
+    engines: [mysql]
+    needs: [root]
+    seconds: 120
+    run: chaos/data/run.sh $ENGINE test_keyring.py
+  - name: backups/azure
+    needs: [root]
+    seconds: 180
+    run: chaos/data/run.sh $ENGINE test_clouds.py -k azure
+  - name: backups/google
+    needs: [root]
+    seconds: 400
+    run: chaos/data/run.sh $ENGINE test_clouds.py -k google
   - name: shutdown
     needs: [root]
     seconds: 420
@@ -481,6 +518,10 @@ rows:
     needs: [nodes, micromamba]
     seconds: 300
     run: chaos/pods/run.sh test_disposal.py --engine $ENGINE
+  - name: kube-last-copy
+    needs: [nodes, micromamba]
+    seconds: 300
+    run: chaos/pods/run.sh test_last_copy.py --engine $ENGINE
   - name: kube-days
     needs: [nodes, micromamba]
     seconds: 780

@@ -5,7 +5,7 @@ cd "$(dirname "$0")"
 cache=$(./install.sh java python go lint)
 tools=$cache/lint
 
-shellcheck ./*.sh
+shellcheck ./*.sh ../emulators/install.sh
 
 "$tools/venv/bin/ruff" format --quiet --no-cache --config lint/ruff.toml --diff python ../../benches ../{blackbox,compat,console,data,manual,pods,proxy,reference,transient}
 "$tools/venv/bin/ruff" check --quiet --no-cache --config lint/ruff.toml python ../../benches ../{blackbox,compat,console,data,manual,pods,proxy,reference,transient}

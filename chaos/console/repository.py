@@ -42,6 +42,9 @@ class Repository:
         upload = ["-X", "PUT", "-H", "content-type: application/octet-stream", "--data-binary", "@-"]
         self._request(f"/{self.folder}/{name}", *upload, body=body)
 
+    def delete(self, name: str) -> None:
+        self._request(f"/{self.folder}/{name}", "-X", "DELETE")
+
     def age(self, days: int) -> None:
         """Moves the recorded times of all backups into the past."""
 
@@ -51,7 +54,7 @@ class Repository:
 
         assert not self.names("*/index/*"), "indexes repeat the times"
         for name in self.names("*/summary/*"):
-            self._request(f"/{self.folder}/{name}", "-X", "DELETE")
+            self.delete(name)
         for name in self.names("*/manifest.json"):
             self.put(name, earlier(self.get(name), "at"))
         for name in self.names("*/log/*"):

@@ -97,11 +97,11 @@ def test_an_interrupted_run_lists_no_backup_and_spares_what_is_not_its_own(shop,
     # A mount point cannot be deleted.
     part = base / "part/00000000"
     run("mount", "--bind", part, part)
-    error = error_of(lambda: dispose(local, "--cluster-id", own))
+    error = error_of(lambda: dispose(local, "--cluster-id", own, "--trust-clock"))
     run("umount", part)
     assert part.name in error and not (base / "manifest.json").exists()
 
-    assert dispose(local, "--cluster-id", own)["empty"]
+    assert dispose(local, "--cluster-id", own, "--trust-clock")["empty"]
     assert {file for folder in (base, log) for file in folder.rglob("*") if file.is_file()} == foreign
     assert all(file.exists() for file in spared)
     records = run(PROGRAMS / "regent", "journal", local, "--cluster=shop").splitlines()

@@ -107,10 +107,12 @@ def test_a_scheduled_drill_finds_a_damaged_log_and_turns_the_status_red():
         cluster.archived()
         whole = piece.read_bytes()
         piece.write_bytes(whole[:-5])
-        wait_for("the failed drill", lambda: f"drill failed on m1: log/{piece.parent.name}/{piece.name}" in cluster.ctl("list"))
-        with pytest.raises(Failed, match="archived up to"):
+        name = f"log/{piece.parent.name}/{piece.name}"
+        wait_for("the failed drill", lambda: name in cluster.ctl("list").partition("drill failed on m1: ")[2])
+        with pytest.raises(Failed, match=name):
             cluster.ctl("backup", "status")
         piece.write_bytes(whole)
+        assert " 0 damaged" in cluster.first.regent("repository", "scrub")
         assert "restore drill passed" in wait_for("a good status", lambda: cluster.ctl("backup", "status"))
 
 

@@ -4,6 +4,8 @@ import os
 from pathlib import Path
 
 import generate
+import pytest
+from backups import back_up, wait_green
 from cluster import PROGRAMS, Cluster
 from commands import CHAOS, run
 from judge import assert_same, contents, rows
@@ -17,21 +19,25 @@ def assert_restores(cluster, names, programs):
         assert_same(rows(expected), rows(contents(new.start().db, *names)))
 
 
-def test_backups_of_2485ba03_restore_and_that_release_restores_ours():
-    released = Path(os.environ.get("REGENT_RELEASED") or run(CHAOS / "programs.sh", "2485ba03", quiet=True).strip())
+@pytest.mark.parametrize(("commit", "variable"), [("2485ba03", "REGENT_RELEASED"), ("0207943d", "REGENT_PREVIOUS")])
+def test_backups_of_a_release_restore_and_continue_and_that_release_restores_ours(commit, variable):
+    released = Path(os.environ.get(variable) or run(CHAOS / "programs.sh", commit, quiet=True).strip())
     with Cluster() as cluster:
         cluster.programs = released
+        cluster.config["backup"] |= {"full_every_days": 7} if commit == "0207943d" else {}
         cluster.start().wait_for_base()
         names = generate.databases(cluster.db)
         assert_restores(cluster, names, PROGRAMS)
 
         cluster.programs = PROGRAMS
         cluster.restart()
-        cluster.back_up()
+        assert " 0 damaged" in cluster.first.regent("repository", "scrub") and wait_green(cluster)["gaps"] == 0
+        assert_restores(cluster, names, PROGRAMS)
+        assert ("-incr" in back_up(cluster.first)) == (commit == "0207943d")
         cluster.db.sql("DELETE FROM orders", "gen")
         assert_restores(cluster, names, released)
 
         cluster.config["backup"]["full_every_days"] = 7
-        assert "-full" in cluster.first.regent("backup") and "-incr" in cluster.first.regent("backup")
+        assert "-full" in cluster.first.regent("backup", "--full") and "-incr" in cluster.first.regent("backup")
         for programs in (PROGRAMS, released):
             assert_restores(cluster, names, programs)

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use regent_chaos::scenario::plan::{plan, seconds};
 use regent_chaos::scenario::table::{self, Case, Table};
 
-const SEEDS: u64 = 2000;
+const SEEDS: u64 = 6000;
 
 /// Executable scripts that are not rows. They provision, measure, or are a step of a scenario or of `make test-kube`.
 const OTHER_SCRIPTS: &str = "deny install prepare programs red retry scenario test versions \
