@@ -19,7 +19,7 @@ if ! weed=$(command -v weed); then
 fi
 
 # SeaweedFS listens for its own protocol 10000 above each port.
-port=$((20000 + $$ % 10000))
+port=$((20000 + $$ % 2500 * 4))
 host=${REGENT_S3_HOST:-127.0.0.1}
 dir=$(mktemp -d)
 server=
