@@ -71,6 +71,14 @@ def test_the_file_of_a_table_names_the_extension_that_it_needs(scene, db):
     assert "does not contain: extension hstore" in scene.only("gen.orders", "--into-file", WORK / "orders.sql")
 
 
+@pytest.mark.engines("postgres")
+def test_the_large_objects_of_a_table_are_named_as_left_out(scene):
+    scene.cluster.db.sql("CREATE TABLE scans AS SELECT lo_from_bytea(0, 'page') AS image")
+    at = f"--at={scene.cluster.archived()}"
+    output = scene.cluster.restore(at, "--only", "app.scans", "--into-file", WORK / "scans.sql")
+    assert "Left out: the large objects that public.scans.image may refer to" in output
+
+
 def test_two_tables_beside_the_originals(scene, db):
     assert "Left out: trigger" in scene.only("gen.orders")
     schema, table = (quoted('odd "schema') + ".", quoted("a.b")) if POSTGRES else ("", quoted('a.b `c"'))
