@@ -3,6 +3,7 @@
 import json
 import subprocess
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -97,5 +98,11 @@ def restore(source: Cluster, expected: Contents, *args: str) -> str:
     return output
 
 
+@cache
+def empty_member() -> Member:
+    """All dry runs share it, because a member's ports stay reserved until the suite ends."""
+    return Cluster(backups=False).first
+
+
 def dry_run(source: Cluster, *args: str) -> str:
-    return Cluster(backups=False).first.regent("restore", "--dry-run", *store_flags(source), *args)
+    return empty_member().regent("restore", "--dry-run", *store_flags(source), *args)
