@@ -705,13 +705,14 @@ tests:
   - name: RegentBackupOld, by a schedule that is not daily
     interval: 4m
     input_series:
-      - { series: 'regent_backup_base_timestamp_seconds{namespace="shop",cluster="c",member="c-0"}', values: '0x500' }
-      - { series: 'regent_backup_base_due_timestamp_seconds{namespace="shop",cluster="c",member="c-0"}', values: '100800x500' }
+      # The backup is 27 hours old at the start. Evaluating a whole day would take a minute.
+      - { series: 'regent_backup_base_timestamp_seconds{namespace="shop",cluster="c",member="c-0"}', values: '-97200+0x10' }
+      - { series: 'regent_backup_base_due_timestamp_seconds{namespace="shop",cluster="c",member="c-0"}', values: '1200x10' }
     promql_expr_test:
-      - eval_time: 27h
+      - eval_time: 15m
         expr: 'ALERTS{alertname="RegentBackupOld", alertstate="firing"}'
         exp_samples: []
-      - eval_time: 29h
+      - eval_time: 35m
         expr: 'ALERTS{alertname="RegentBackupOld", alertstate="firing"}'
         exp_samples:
           - { labels: 'ALERTS{alertname="RegentBackupOld", alertstate="firing", cluster="c", namespace="shop", severity="warning"}', value: 1 }
