@@ -70,6 +70,8 @@ impl Archive {
         }
         if let Err(Error::Forked(fork)) = result {
             let Some(id) = tasks.confirm(serving.reign) else { return Ok(()) };
+            // Its next scan would see the new history, and call the other copy's history this cluster's.
+            tasks.keeper = None;
             return Box::pin(self.leave(view, serving, *fork, id)).await;
         }
         tasks.suspicion.take_if(|_| result.is_ok());
