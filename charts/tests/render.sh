@@ -13,41 +13,48 @@ oldest=1.30.0
 
 render() { "$helm" template "$1" "$charts/$2" --namespace "$3" --kube-version "$kubernetes" "${@:4}"; }
 
-# snapshot NAME CHART ARGUMENTS…
+# The CRD schemas, the alerts and the dashboard are copied from charts/regent/files and have their own tests. Only their headers stay.
+without_copied_files() {
+  awk '/^---$/ { copied = 0; skipping = 0 }
+       /^kind: PrometheusRule$|^# Source: .*dashboard/ { copied = 1 }
+       !skipping
+       /^[{]$/ || copied && /^(spec|data):/ { skipping = 1 }'
+}
+
+# [base=NAME] snapshot NAME CHART ARGUMENTS…: with a base, the snapshot is the difference from that earlier rendering.
 snapshot() {
   local name=$1 chart=$2 release=regent namespace=regent-system text file=$tests/snapshots/$1.yaml
   shift 2
   [ "$chart" != regent-database ] || { release=shop; namespace=shop; }
-  if ! text=$(render "$release" "$chart" "$namespace" "$@" 2>&1); then
-    miss "$name renders" "$text"
-  elif [ -n "$update" ]; then
-    printf '%s\n' "$text" >"$file"
-    pass "$name is written to its snapshot"
-  elif [ ! -e "$file" ]; then
-    miss "$name has a snapshot" "make it with charts/tests/render.sh --update"
-  else
-    local difference
-    if difference=$(diff -u "$file" <(printf '%s\n' "$text")); then pass "$name is as its snapshot"; else miss "$name is as its snapshot" "$difference"; fi
+  text=$(render "$release" "$chart" "$namespace" "$@" 2>&1) || { miss "$name renders" "$text"; return; }
+  text=$(without_copied_files <<<"$text" | tee "$workspace/$name.yaml")
+  if [ -n "${base:-}" ]; then
+    file=${file%.yaml}.diff
+    # Line numbers would change with every edit of the base.
+    text=$({ diff -U1 "$workspace/$base.yaml" "$workspace/$name.yaml" || [ $? = 1 ]; } | sed '1,2d; s/^@@.*/@@/')
   fi
+  [ -z "$update" ] || printf '%s\n' "$text" >"$file"
+  allowed "$name matches its snapshot" diff -u "$file" <(printf '%s\n' "$text")
 }
 
 for chart in regent regent-database regent-tenant; do allowed "helm lint finds nothing in $chart" "$helm" lint --strict --quiet "$charts/$chart"; done
 allowed "helm lint finds nothing in regent with the values for production" "$helm" lint --strict --quiet "$charts/regent" -f "$charts/regent/values-ha.yaml"
 
 snapshot regent regent
-snapshot regent-ha regent -f "$charts/regent/values-ha.yaml"
-snapshot regent-namespaces regent --set 'watchNamespaces={shop,pay}' --set webhook.namespaceSelector.matchLabels.team=a
-snapshot regent-cert-manager regent --set webhook.certManager.enabled=true
-snapshot regent-databases regent --set databases.enabled=true --set 'watchNamespaces={shop}' --set databases.backup.store=s3://all/regent --set databases.backup.secret=backups
-snapshot regent-rest regent --set databases.enabled=true --set databases.snapshotsAcrossNamespaces=true --set rest.enabled=true --set 'rest.hosts={db.example.org}' \
+base=regent snapshot regent-ha regent -f "$charts/regent/values-ha.yaml"
+base=regent snapshot regent-namespaces regent --set 'watchNamespaces={shop,pay}' --set webhook.namespaceSelector.matchLabels.team=a
+base=regent snapshot regent-cert-manager regent --set webhook.certManager.enabled=true
+base=regent snapshot regent-rest regent --set databases.enabled=true --set databases.snapshotsAcrossNamespaces=true --set rest.enabled=true --set 'rest.hosts={db.example.org}' \
   --set console.enabled=true --set-json 'console.oidc={"issuer":"https://id.example.org","clientId":"regent","redirectUrl":"https://db.example.org/","secret":"oidc"}'
+base=regent-rest snapshot regent-databases regent --set databases.enabled=true --set 'watchNamespaces={shop}' --set databases.backup.store=s3://all/regent --set databases.backup.secret=backups
 snapshot tenant regent-tenant --set 'edit={group:team-a,account:ci/deploy}' --set 'admin={user:anna}'
-snapshot regent-openshift regent --api-versions security.openshift.io/v1 --set agent.proxiesSyncSeconds=10
+base=regent snapshot regent-openshift regent --api-versions security.openshift.io/v1 --set agent.proxiesSyncSeconds=10
 snapshot regent-least regent --set webhook.enabled=false --set admissionPolicy.enabled=false --set networkPolicy.enabled=false \
   --set pdb.enabled=false --set rbac.create=false --set serviceAccount.create=false --set serviceAccount.name=mine --set antiAffinity=none
-for engine in mysql mariadb postgres; do snapshot "database-$engine" regent-database --set engine=$engine; done
+snapshot database-mysql regent-database --set engine=mysql
+for engine in mariadb postgres; do base=database-mysql snapshot "database-$engine" regent-database --set engine=$engine; done
 snapshot database-witness regent-database --set replicas=2,witness.enabled=true,witness.nodeSelector.size=small --show-only templates/witness.yaml
-snapshot database-everything regent-database --set engine=mysql --set replicas=5 --set settings.durability=strict --set-string serverSettings.max_connections=300 \
+base=database-mysql snapshot database-everything regent-database --set engine=mysql --set replicas=5 --set settings.durability=strict --set-string serverSettings.max_connections=300 \
   --set repoint.mode=serviceSelector --set storage.raft.size=1Gi --set storage.className=fast --set user=1001 \
   --set image.repository=registry.example/percona --set image.tag=8.4 --set 'entrypoint={/usr/sbin/mysqld}' \
   --set backup.store=file:///backups --set backup.volume.nfs.server=nas --set backup.volume.nfs.path=/b --set 'backup.at=02:30 Europe/Berlin' \
