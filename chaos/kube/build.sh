@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Builds the programs of a Kubernetes cluster from their Go modules and prints the folder that they are in.
+# Provides the binaries of a Kubernetes cluster and prints their directory.
 #
-#   chaos/kube/build.sh [PROGRAM…]     all programs, or those named (the API level needs etcd kube-apiserver kubectl)
+#   chaos/kube/build.sh [PROGRAM…]     all binaries, or those named (the API level needs etcd kube-apiserver kubectl)
 #
-# The versions are those of chaos/kube/go/*/go.mod. The result is cached in ${REGENT_CACHE:-~/.cache/regent}/kube and built again
-# only when these files or this script change. Nothing is built that is there already.
+# Kubernetes and Helm come from conda-forge. The others are built from the Go modules in chaos/kube/go. Without micromamba, or
+# with REGENT_KUBE_FROM_SOURCE=1, all are built: that gives a newer Kubernetes. The cache is ${REGENT_CACHE:-~/.cache/regent}/kube.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -12,7 +12,7 @@ cache=${REGENT_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/regent}/kube
 say() { printf '%s\n' "kube build: $*" >&2; }
 fail() { say "$*"; exit 1; }
 
-# Built when it is named: kube-apiserver-oldest.
+# kube-apiserver-oldest is provided only when it is named.
 all='etcd kube-apiserver kubectl kube-controller-manager kube-scheduler containerd containerd-shim-runc-v2 ctr coredns kube-proxy kubelet helm'
 # On a line of its own or in a list.
 kubernetes_of() { sed 's/^require //' "$here/go/$1/go.mod" | awk '$1 == "k8s.io/kubernetes" { print $2 }'; }
@@ -21,7 +21,6 @@ toolchain=1.26.8 # taken from the module proxy if the machine's own Go is older 
 # The module (folder below go/) and the package that a program is built from.
 source_of() {
   case $1 in
-    *-oldest) echo "oldest k8s.io/kubernetes/cmd/${1%-oldest}" ;;
     kube-*|kubelet|kubectl) echo "kubernetes k8s.io/kubernetes/cmd/$1" ;;
     containerd*|ctr) echo "companions github.com/containerd/containerd/v2/cmd/$1" ;;
     etcd) echo "companions go.etcd.io/etcd/server/v3" ;;
@@ -33,11 +32,10 @@ source_of() {
 
 # Without these a Kubernetes program calls itself v0.0.0, and clients refuse what they believe is too old.
 linker_flags() {
-  local flags='-s -w' module=kubernetes kubernetes minor
+  local flags='-s -w' kubernetes minor
   case $1 in
     kube*)
-      [[ $1 != *-oldest ]] || module=oldest
-      kubernetes=$(kubernetes_of "$module")
+      kubernetes=$(kubernetes_of kubernetes)
       minor=${kubernetes#v1.}
       flags+=" -X k8s.io/component-base/version.gitVersion=$kubernetes -X k8s.io/component-base/version.gitMajor=1"
       flags+=" -X k8s.io/component-base/version.gitMinor=${minor%%.*}"
@@ -106,14 +104,47 @@ build() {
       echo "modules of $program could not be fetched, trying again" >&2
       sleep $((attempt * 5))
     done
-    nice -n 19 "$go" build -trimpath -buildvcs=false -ldflags "$(linker_flags "$program")" -o "$target/.$program.part" "$package"
+    nice -n 19 "$go" build -trimpath -buildvcs=false -ldflags "$(linker_flags "$program")" -o "$built/.$program.part" "$package"
   ) >&2 || fail "$program could not be built"
-  mv "$target/.$program.part" "$target/$program"
+  mv "$built/.$program.part" "$built/$program"
   say "built $program in $((SECONDS - began)) s"
 }
 
+# Prints the conda-forge package that provides a binary, or nothing if it must be built.
+package_of() {
+  case $origin/$1 in
+    */kube-apiserver-oldest) echo kubernetes-server=1.30.3 ;;
+    packaged/kubectl) echo kubernetes-client=1.34.3 ;;
+    packaged/kubelet | packaged/kube-proxy) echo kubernetes-node=1.34.3 ;;
+    packaged/kube-*) echo kubernetes-server=1.34.3 ;;
+    packaged/helm) echo kubernetes-helm=3.19.0 ;;
+  esac
+}
+
+provide() {
+  local program=$1 package prefix
+  package=$(package_of "$program")
+  if [ -z "$package" ]; then
+    [ -x "$built/$program" ] || { find_go; build "$program"; }
+    ln -f "$built/$program" "$target/$program"
+    return
+  fi
+  command -v micromamba >/dev/null || fail "$program comes from conda-forge: put micromamba on PATH"
+  prefix=$built/${package/=/-}
+  if [ ! -e "$prefix/.complete" ]; then
+    say "installing $package"
+    rm -rf "$prefix"
+    "$here/../retry.sh" micromamba create --yes --quiet --no-rc --no-deps --prefix "$prefix" --channel conda-forge "$package" >&2
+    touch "$prefix/.complete"
+  fi
+  ln -f "$prefix/bin/${program%-oldest}" "$target/$program"
+}
+
+origin=packaged
+if [ "${REGENT_KUBE_FROM_SOURCE:-}" = 1 ] || ! command -v micromamba >/dev/null; then origin=source; fi
 recipe=$(cat "$here"/go/*/go.mod "$here"/go/*/go.sum "$0" | sha256sum | cut -c1-12)
-target=$cache/$recipe
+built=$cache/$recipe
+target=$built/$origin
 [ $# -gt 0 ] || read -ra programs <<<"$all"
 [ $# = 0 ] || programs=("$@")
 for program in "${programs[@]}"; do source_of "$program" >/dev/null; done
@@ -123,11 +154,7 @@ if [ -n "$(missing)" ]; then
   mkdir -p "$target"
   exec 9>"$cache/.lock"
   flock -n 9 || { say "waiting for another build"; flock 9; }
-  go=''
-  for program in $(missing); do
-    [ -n "$go" ] || find_go
-    build "$program"
-  done
+  for program in $(missing); do provide "$program"; done
   # Older recipes go after a day: a running cluster may still use one.
   find "$cache" -maxdepth 1 -name '????????????' ! -name "$recipe" -mtime +1 -exec rm -rf --one-file-system {} +
 fi

@@ -28,7 +28,7 @@ trap end EXIT
 # Built here, with its words shown: the first time takes some minutes.
 if [ -z "${KUBECONFIG:-}" ]; then
   kubernetes=$(chaos/kube/turn.sh 1)
-  echo "on the $kubernetes Kubernetes that is supported"
+  echo "on the $kubernetes Kubernetes of chaos/kube/build.sh"
   chaos/kube/build.sh kubectl helm >/dev/null
   name=test$$
   settings=$(chaos/kube/up.sh --level api --name "$name" --kubernetes "$kubernetes")
