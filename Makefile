@@ -2,10 +2,6 @@
 
 ENGINE  ?= mysql
 ENGINES ?= mysql mariadb postgres
-MEMBERS ?= $(ENGINES)
-BAD_DAYS ?= $(ENGINES)
-# What is done with data that people have.
-DATA    ?= adopt move_in capture site
 ROUNDS  ?= 5
 N       ?= 30
 PROFILE ?= default
@@ -15,8 +11,6 @@ SEED    ?=
 ARGS    ?=
 LEVEL   ?= nodes
 KUBE    ?= regent
-FROM    ?= dd0d4de
-SERVERS ?=
 ARCH    ?=
 WITHOUT ?=
 NAME    ?=
@@ -28,7 +22,7 @@ MAIN := demo up down build dist image check test test-all scenarios scenario ben
 # Every integration test but those of single engines, which start a hundred clusters.
 QUICK_TESTS := $(filter-out mysql mariadb postgres,$(sort $(basename $(notdir \
 	$(patsubst %/main.rs,%,$(wildcard $(foreach dir,* */*,$(dir)/tests/*.rs $(dir)/tests/*/main.rs)))))))
-SHELLCHECKED := benches/retention/run.sh benches/backup/run.sh $(wildcard packaging/*.sh) benches/sampler.sh charts/tests/cluster/console.sh agent/console/build.sh .ci/cache .ci/run .ci/seed $(addprefix chaos/,console/prepare.sh data/run.sh rootfs/installed.sh manual/fresh.sh manual/machines.sh manual/run.sh pods/keycloak.sh pods/run.sh proxy/run.sh transient/run.sh harness.sh scenario.sh test.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
+SHELLCHECKED := benches/retention/run.sh benches/backup/run.sh $(wildcard packaging/*.sh) benches/sampler.sh charts/tests/cluster/console.sh agent/console/build.sh .ci/cache .ci/changed .ci/run .ci/seed $(addprefix chaos/,console/prepare.sh data/run.sh rootfs/installed.sh manual/fresh.sh manual/machines.sh manual/run.sh pods/keycloak.sh pods/run.sh proxy/run.sh transient/run.sh harness.sh scenario.sh test.sh test-all.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
@@ -45,9 +39,6 @@ define step
 @printf '\n==> %s\n' '$(1)'; began=$$(date +%s); $(2); printf '==> %s: %s s\n' '$(1)' "$$(( $$(date +%s) - began ))"
 endef
 
-.PHONY: help move-in-demo second-site-demo adopt-demo cdc-demo cdc-debezium-demo prepare restore-demo restore-measure restore-soak rootfs build demo soak up down bench load power upgrade units versions fuzz model check test test-unit test-versions patience test-live test-faults test-scenes test-kube test-charts test-nodes kube-up kube-down kube-check kube-demo kube-soak database-demo database-changes database-days kube-many kube-objects kube-life kube-move-in kube-restore kube-keys red kube-upgrade upgrade-data archive-s3 image
-
-.PHONY: help-all build-demo test-all test-engines reference
 help:
 	@echo 'make <target> [ENGINE=mysql|mariadb|postgres]'
 	@echo
@@ -57,7 +48,7 @@ help-all: ## list every target
 	@echo 'make <target> [ENGINE=mysql|mariadb|postgres] [PROFILE=default|fast] [ROUNDS=5] [N=30] [REPORT=file.json]'
 	@echo '              [LEVEL=api|control-plane|nodes] [KUBE=name] [ARCH=amd64|arm64]'
 	@echo
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  %-18s %s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 demo: build-demo ## start three members, kill the primary five times, and count lost writes
 	@target/$(BUILD)/regent-chaos demo $(OPTIONS)
@@ -67,26 +58,16 @@ build-demo:
 	@echo 'Building with the profile $(BUILD) (some minutes the first time). BUILD=release gives the speed of the shipped binaries.'
 	@cargo build --profile $(BUILD) --locked -p regent -p regentctl -p regent-chaos
 
-.PHONY: console console-if-possible console-demo kube-console-demo
 console: ## build the web console, which the next build of regentctl embeds (Node.js)
 	@agent/console/build.sh
 
 console-if-possible:
 	@agent/console/build.sh --if-possible
 
-console-demo: console build-demo ## drive Chromium through a failover and a restore on ENGINE, and check the audit log and the report (root)
-	@chaos/prepare.sh chaos/console/packages.txt
-	@REGENT_BIN=target/$(BUILD)/regent chaos/data/run.sh $(ENGINE) ../console/test_{browser,journal}.py -s $(ARGS)
-
-kube-console-demo: console prepare ## the same on Kubernetes, with create, resize, clone, 200 databases and a Keycloak login (root; 10 min)
-	@chaos/prepare.sh chaos/console/packages.txt
-	@chaos/pods/run.sh test_console.py --engine $(ENGINE) $(ARGS)
-
 soak: ROUNDS = 500
 soak: build ## run the demo for hours (ROUNDS=500), print a line per round, and write REPORT=file.json
 	@$(CHAOS) soak $(OPTIONS)
 
-.PHONY: apps-demo kube-apps-demo
 APPS_OPTIONS = --engine $(ENGINE) --rounds $(ROUNDS) $(if $(FAULTS),--faults $(FAULTS)) $(if $(REPORT),--report $(REPORT)) $(ARGS)
 
 apps-demo kube-apps-demo: ROUNDS = 1
@@ -96,7 +77,6 @@ apps-demo: build ## test connection pools with ROUNDS=1 of switchover, crash, fr
 kube-apps-demo: build ## run apps-demo through the primary Service on Kubernetes (root)
 	@chaos/kube/demo.sh --apps --name $(KUBE) $(APPS_OPTIONS)
 
-.PHONY: maintenance-demo kube-maintenance-demo proxy-drivers proxy-bench
 # REGENT_BIN=path/regent uses those binaries, and builds nothing.
 PROXY_SUITE = REGENT_BIN='$(or $(REGENT_BIN),target/release/regent)' ROUNDS=$(ROUNDS) REPORT='$(REPORT)' chaos/proxy/run.sh $(ENGINE) -s
 PROXY_BUILD = $(if $(REGENT_BIN),,build)
@@ -105,18 +85,8 @@ maintenance-demo: ROUNDS = 100
 maintenance-demo: $(PROXY_BUILD) ## show 0 application errors through `regent proxy` in ROUNDS=100 switchovers and a rolling restart (root)
 	@$(PROXY_SUITE) test_maintenance.py $(ARGS)
 
-kube-maintenance-demo: ## show 0 application errors through a Database's proxy in a resize and a node drain (root)
-	@chaos/pods/run.sh test_maintenance.py --engine $(ENGINE) $(ARGS)
-
-proxy-drivers: $(PROXY_BUILD) ## run the test suite of psycopg or PyMySQL directly and through `regent proxy`, and compare (root)
-	@$(PROXY_SUITE) test_drivers.py $(ARGS)
-
 proxy-bench: $(PROXY_BUILD) ## compare `regent proxy` with the router and PgBouncer in ROUNDS=5 of ROUND_SECONDS, and measure its memory (root; 2 min)
 	@$(PROXY_SUITE) test_benchmark.py $(ARGS)
-
-power: ROUNDS = 1
-power: build ## cut power to members that acknowledge from memory, ROUNDS=1 per fault (root; ENGINE=mysql|mariadb)
-	@$(CHAOS) suite --power --engine $(ENGINE) --profile $(PROFILE) --repeat $(ROUNDS) $(if $(REPORT),--report $(REPORT)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 up: console-if-possible build-demo ## start a cluster in the background, and print what to try
 	@target/$(BUILD)/regent-chaos up --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
@@ -132,46 +102,17 @@ load: build ## benchmark ENGINE with plain replication, Regent, the router and H
 	@chaos/prepare.sh benches/packages.txt
 	@target/release/regent-bench load --engine $(ENGINE) $(if $(REPORT),--report $(REPORT)) $(ARGS)
 
-.PHONY: sessions
 sessions: build ## measure agent memory on ENGINE with many sessions, members and switchovers (root; options: ARGS=--help)
 	@target/release/regent-bench sessions --engine $(ENGINE) --profile $(PROFILE) $(if $(REPORT),--report $(REPORT)) $(ARGS)
 
-upgrade: build ## run a rolling upgrade of ENGINE under load, from the commit FROM or the server version SERVERS
-	@$(CHAOS) upgrade $(if $(SERVERS),--from-server $(SERVERS),--from $(FROM)) --engine $(ENGINE) --profile classic $(ARGS)
-
-units: build ## test agent/systemd on three systemd hosts, installed as in docs/start/linux.md (root)
-	@chaos/manual/run.sh --programs target/release test_units.py $(ARGS)
-
-restore-demo: build ## drop a table on ENGINE under load, and recover to the point in time before the drop
-	@$(CHAOS) restore --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
-
-restore-soak: ROUNDS = 50
-restore-soak: build ## inject ROUNDS=50 repository, server and archiver faults on ENGINE, each followed by PITR to a random time
-	@$(CHAOS) restore-soak --engine $(ENGINE) --profile $(PROFILE) --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED)) $(ARGS)
-
-.PHONY: backup-bench
 backup-bench: $(if $(REGENT_BIN),,build) ## compare backups and restores of SIZES_MB='1000 10000' with ENGINE's usual tool (root; 40 GB of disk)
 	@REGENT_BIN='$(or $(REGENT_BIN),target/release/regent)' REPORT='$(REPORT)' benches/backup/run.sh $(ENGINE) $(ARGS)
 
-.PHONY: retention-bench
 retention-bench: $(if $(REGENT_BIN),,build) ## measure the archiver and restore planning with DAYS=90 of archive on STORE=s3|directory (root)
 	@REGENT_BIN='$(or $(REGENT_BIN),target/release/regent)' REPORT='$(REPORT)' benches/retention/run.sh $(ENGINE) $(ARGS)
 
 restore-measure: build ## measure backup overhead on ENGINE, and the RPO when all members are lost (ARGS='--mib 4096')
 	@$(CHAOS) restore-measure --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
-
-move-in-demo: build ## migrate a standalone ENGINE server online under load, cut over, and verify every row
-	@$(CHAOS) move-in --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
-
-second-site-demo: build ## run an ENGINE standby cluster through failovers, a site switchover and a site loss, and verify every row
-	@$(CHAOS) second-site --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
-
-adopt-demo: build ## adopt a standalone ENGINE server, compare all data, and kill the primary (ARGS='--rows 8000000' for 1 GB)
-	@$(CHAOS) adopt --engine $(ENGINE) --profile $(PROFILE) $(ARGS)
-
-cdc-demo: ROUNDS = 10
-cdc-demo: build ## compare the CDC stream of ENGINE with the acknowledged writes across ROUNDS=10 failovers
-	@$(CHAOS) capture --engine $(ENGINE) --profile $(PROFILE) --rounds $(ROUNDS) $(ARGS)
 
 cdc-debezium-demo: build ## run cdc-demo with Debezium as the consumer (ENGINE=postgres|mysql; Java and Maven from Debian)
 	@chaos/prepare.sh chaos/debezium/packages.txt
@@ -204,18 +145,6 @@ kube-soak: FAULTS = all
 kube-soak: build ## run ROUNDS=20 of each pod, container, node, drain, rollout, API server and webhook fault (2 h per engine)
 	@chaos/kube/demo.sh $(KUBE_OPTIONS)
 
-database-demo: ## create an ENGINE Database by POST, back it up, clone it to another namespace, kill its primary (root; 15 min)
-	@chaos/pods/run.sh test_api.py --engine $(ENGINE) $(ARGS)
-
-kube-objects: database-demo
-
-database-days: ## test an ENGINE Database with no image, a full quota, deletion during creation, node loss in a rollout (root)
-	@chaos/pods/run.sh test_obstacles.py --engine $(ENGINE) $(ARGS)
-
-.PHONY: database-growth
-database-growth: ## measure an ENGINE Database's downtime in automatic volume growth, password rotation and major upgrade (root)
-	@chaos/pods/run.sh test_growth.py --engine $(ENGINE) $(ARGS)
-
 database-changes: FAULTS = change-settings,change-resources,new-version,window,grow,more-members,sleep,kill-server
 database-changes: ROUNDS = 1
 database-changes: build ## `kubectl apply` an ENGINE Database, and measure the time to its first write and the downtime of each change
@@ -225,45 +154,12 @@ kube-many: N = 200
 kube-many: ## measure the controller's resource use with N=200 Database objects on a real API server
 	@chaos/kube/many.sh --count $(N) $(ARGS)
 
-kube-life: ## adopt an ENGINE pod, scale to three members, back up to S3, run PITR, and undo the adoption (root)
-	@chaos/pods/run.sh test_adoption.py --engine $(ENGINE) $(ARGS)
-
-kube-move-in: ## migrate a standalone ENGINE pod online to a three-member cluster, and cut over (root)
-	@chaos/pods/run.sh test_migration.py --engine $(ENGINE) $(ARGS)
-
-kube-restore: ## drop a table in a three-pod ENGINE cluster, and restore in place (root)
-	@chaos/pods/run.sh test_restore.py --engine $(ENGINE) $(ARGS)
-
-kube-upgrade: ## upgrade a Database from PostgreSQL 17 to 18 under load, roll back, and upgrade again (root)
-	@chaos/pods/run.sh test_upgrade.py --engine postgres $(ARGS)
-
-.PHONY: kube-snapshots
-kube-snapshots: ## take ENGINE volume snapshots during writes and crashes, and create a database from one in 30 s (root)
-	@chaos/pods/run.sh test_snapshots.py --engine $(ENGINE) $(ARGS)
-
-kube-keys: ## rotate the passwords and CA of a running ENGINE cluster on Kubernetes (root; 10 min)
-	@chaos/pods/run.sh test_rotation.py --engine $(ENGINE) $(ARGS)
-
-red: prepare ## show that the security tests fail on the version FROM, and why (root; 30 min)
-	@chaos/red.sh $(FROM)
-
-upgrade-data: build ## rehearse, run and roll back `regent upgrade` from PostgreSQL 17 to 18 (root; ARGS=--running: while it serves)
-	@REGENT_BIN=target/release/regent chaos/data/run.sh postgres test_upgrade.py -s -k $(if $(filter --running,$(ARGS)),running,stopped)
-
-archive-s3: ## archive the WAL or binlog to a real S3 server (SeaweedFS) across failovers
-	@chaos/archive-s3.sh
-
 image: ## build Regent's image for ARCH without a container builder, and print the archive's path
 	@chaos/kube/image.sh $(if $(ARCH),--arch $(ARCH)) $(ARGS)
 
-.PHONY: dist install-demo
 dist: ## build the .deb, .rpm, tarball, image and charts for ARCH into target/dist (PROGRAMS=dir packages existing binaries)
 	@packaging/dist.sh $(if $(ARCH),--arch $(ARCH)) $(if $(PROGRAMS),--programs '$(PROGRAMS)') $(ARGS)
 
-install-demo: $(if $(PROGRAMS),,build-demo) ## install the .deb on three fresh ENGINE machines, kill the primary, upgrade and remove it (root)
-	@chaos/manual/fresh.sh --programs '$(or $(PROGRAMS),target/$(BUILD))' $(ENGINE) test_packages.py -s $(ARGS)
-
-.PHONY: scenario scenarios plan
 # ENGINE has a default for the demos. A scenario runs on all of its engines unless ENGINE is given.
 CHOSEN_ENGINES = $(addprefix --engine=,$(if $(filter file,$(origin ENGINE)),$(ENGINES),$(ENGINE)))
 
@@ -274,7 +170,7 @@ scenarios: ## list every scenario with its engines, cost and needs
 	@chaos/scenario.sh --list $(NAME) $(CHOSEN_ENGINES)
 
 plan: ## list the scenarios that CI runs for SEED, or for the last commit
-	@export SEED=$(or $(SEED),$$(.ci/seed)); echo "seed $$SEED"; chaos/scenario.sh --planned --list
+	@export SEED=$(or $(SEED),$$(.ci/seed)); echo "seed $$SEED"; chaos/scenario.sh --planned --changed <(.ci/changed) --list
 
 test: prepare rootfs ## run the unit tests, the simulation, and a real failover and restore on each engine
 	$(call step,unit and simulation tests,REGENT_LIVE=0 $(THREADS) chaos/test.sh --lib --bins $(QUICK_TESTS:%=--test %))
@@ -282,8 +178,8 @@ test: prepare rootfs ## run the unit tests, the simulation, and a real failover 
 	$(call step,generated references,$(GENERATE) --check)
 	$(call step,failover and restore,chaos/scenario.sh $(ENGINES:%=--engine=%) smoke)
 
-test-all: export FAULTS ?= kill-server,delete-pod
-test-all: $(filter-out $(WITHOUT),check test test-engines test-faults test-scenes test-kube test-charts test-nodes) ## run every kind of test, Kubernetes included (over an hour)
+test-all: prepare rootfs ## run every check and every scenario; resumes where it stopped (ARGS=--draw: one engine per scenario)
+	@WITHOUT='$(WITHOUT)' ENGINES='$(ENGINES)' chaos/test-all.sh $(ARGS)
 
 reference: ## regenerate the CLI and configuration references in docs/reference
 	@. chaos/harness.sh; build_harness >/dev/null; $(GENERATE)
@@ -298,22 +194,8 @@ check: prepare console ## check format, lints, crate layers, and compatibility w
 	$(call step,released interfaces,$(PYTHON) chaos/compat/check.py)
 	$(call step,dependencies,chaos/deny.sh)
 
-test-unit: prepare rootfs ## run the unit tests, the simulation and the engine tests
-	$(call step,unit and simulation tests,REGENT_LIVE=0 $(THREADS) chaos/test.sh)
-
 test-engines: prepare rootfs ## run the engine tests on real servers of ENGINES
 	$(call step,engine tests,$(THREADS) chaos/test.sh $(ENGINES:%=--test %))
-
-test-live: test-faults test-scenes ## run test-faults and test-scenes
-
-# The suites take turns with the versions of the servers, by SEED, or by the day; REGENT_VERSIONS names them.
-test-faults: prepare rootfs ## run every fault of the catalogue on real servers of ENGINES
-	$(call step,live tests,. chaos/rootfs/drawn.sh; chaos/test.sh $(ENGINES:%=--test live_%) -- --nocapture)
-
-test-scenes: prepare rootfs ## run the demo, fault, membership (engines: MEMBERS), rotation, upgrade, data and backup scenarios
-	@chaos/scenario.sh $(MEMBERS:%=--engine=%) demo switchover apps members archive connection-flood monitoring
-	@$(foreach engine,$(BAD_DAYS),chaos/scenario.sh --draw --engine=$(engine) bad-days;)
-	@chaos/scenario.sh --draw $(addprefix --engine=,$(or $(REGENT_LIVE_ENGINES),$(ENGINES))) key-rotation peers upgrade $(subst _,-,$(DATA)) restore restore-soak
 
 test-versions: prepare ## run the engine tests on every available version of ENGINES (about 10 min per version)
 	$(call step,engines in all versions,chaos/rootfs/versions.sh --list | while read -r engine version; do case ' $(ENGINES) ' in (*" $$engine "*) echo "$$engine $$version"; REGENT_VERSIONS=$$engine=$$version cargo test --workspace --locked --test $$engine </dev/null;; esac; done)
@@ -337,10 +219,6 @@ test-charts: prepare ## lint the charts, check their snapshots and alerts, and t
 	$(call step,dashboard,chaos/test.sh --test dashboard)
 	$(call step,charts on an API server,charts/tests/cluster.sh)
 
-test-nodes: prepare ## run every fault (or FAULTS=…) once on three Kubernetes nodes; SEED or the date selects the engines
-	@FAULTS=$${FAULTS:-all} chaos/scenario.sh --draw kube-faults -- $(ARGS)
-	@chaos/scenario.sh --draw kube-install
-
 build: console-if-possible ## build the release binaries into target/release
 	@chaos/prepare.sh chaos/packages-build.txt
 	@echo 'Building the programs (some minutes the first time).'
@@ -351,3 +229,8 @@ rootfs: prepare ## build the root file systems of ENGINES (root only, once)
 
 prepare: ## install missing Debian packages for builds and tests (chaos/packages*.txt)
 	@chaos/prepare.sh
+
+include chaos/aliases.mk
+
+# No target is a file.
+.PHONY: $(SCENARIO_ALIASES) $(shell sed -nE 's/^([a-z0-9-]+):.*/\1/p' $(MAKEFILE_LIST))

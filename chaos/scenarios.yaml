@@ -10,6 +10,44 @@
 budget_seconds: 1500
 always: [faults]
 
+# CI prefers these scenarios if a changed path contains the key. A row also covers the files that its command names.
+paths:
+  agent/access/: [journal, privileges/replies]
+  agent/api/: [compat, monitoring, serving, privileges/replies]
+  agent/archive/: [archive, damaged-repository, backups, data/released, data/incremental]
+  agent/certs/: [key-rotation, setup/join]
+  agent/connlimit/: [connection-flood]
+  agent/consensus/: [members, peers, key-rotation, upgrade/previous]
+  agent/console/: [console, performance]
+  agent/core/: [transient, switchover, members, site, planned-work, upgrade/previous]
+  agent/ctl/: [doctor, manual/operate, shutdown]
+  agent/dataops/: [restore, backups, data/physical]
+  agent/engine/: [bad-days, data/physical, errant, privileges/database, capture]
+  agent/journal/: [journal]
+  agent/kube/: [kube-faults]
+  agent/net/: [dns-outage, privileges/addresses]
+  agent/node/: [data/isolation, privileges/files, kube-install]
+  agent/proxy: [proxy, privileges/proxy]
+  agent/router/: [apps, privileges/addresses]
+  agent/runtime/: [transient, busy-machine, shutdown, serving, upgrade/previous]
+  agent/setup/: [setup]
+  agent/supervisor/: [power, transient, units, upgrade/previous]
+  agent/sys/: [privileges/files]
+  agent/systemd/: [units, packages/install]
+  /migrate/: [adopt, move-in, data/migration]
+  /partial_restore: [data/partial]
+  /standby: [site, move-in]
+  /upgrade: [upgrade-data]
+  charts/regent: [kube-install, alerts]
+  controller/src/cluster: [kube-faults, kube-keys]
+  controller/src/database: [kube-install/database, kube-witness, kube-days, kube-growth]
+  controller/src/inject: [kube-install, kube-restore]
+  controller/src/rest: [kube-objects, kube-console]
+  docs/backup/: [manual/backup]
+  docs/operate/: [manual/operate]
+  docs/start/: [manual/install, setup/join]
+  packaging/: [packages]
+
 rows:
   # `make test`
   - name: smoke/failover

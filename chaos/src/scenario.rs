@@ -1,6 +1,7 @@
 //! Runs the scenarios of `chaos/scenarios.yaml`, by name or as planned for a seed.
 
 pub mod plan;
+mod progress;
 pub mod table;
 
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use regent_core::EngineKind;
 
 use crate::rerun::settle;
 use crate::verdict::Verdict;
+use progress::Progress;
 use table::{Case, Table};
 
 /// A scenario takes minutes, so CI has time for only one rerun.
@@ -24,8 +26,20 @@ const CONFIRMATIONS: u32 = 1;
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Scenarios (`site`) or single variants (`site/loss`).
-    #[arg(required_unless_present_any = ["planned", "list"])]
+    #[arg(required_unless_present_any = ["all", "planned", "list"])]
     names: Vec<String>,
+    /// Selects every row. With --draw, each runs on one engine.
+    #[arg(long, conflicts_with = "names")]
+    all: bool,
+    /// Omits the rows with this name (`faults`) or need (`nodes`). May be repeated.
+    #[arg(long)]
+    without: Vec<String>,
+    /// Records passed cases in this file, and omits those that it already lists.
+    #[arg(long, value_name = "FILE")]
+    progress: Option<PathBuf>,
+    /// Continues after a failure, and fails at the end.
+    #[arg(long)]
+    keep_going: bool,
     /// Runs only on this engine. May be repeated.
     #[arg(long)]
     engine: Vec<EngineKind>,
@@ -33,8 +47,11 @@ pub struct Options {
     #[arg(long)]
     draw: bool,
     /// Selects what CI runs for the seed.
-    #[arg(long, conflicts_with_all = ["names", "engine", "draw"])]
+    #[arg(long, conflicts_with_all = ["names", "all", "engine", "draw"])]
     planned: bool,
+    /// A file with one changed path per line. The plan prefers scenarios that test them.
+    #[arg(long, value_name = "FILE", requires = "planned")]
+    changed: Option<PathBuf>,
     /// Prints the selection and runs nothing.
     #[arg(long)]
     list: bool,
@@ -49,50 +66,72 @@ pub struct Options {
     args: Vec<String>,
 }
 
-/// Runs the selected cases one at a time. Stops at the first failure, so that the newest logs belong to it.
+/// Runs the selected cases one at a time. By default it stops at the first failure, so that the newest logs belong to it.
 ///
 /// # Errors
 /// If the table is invalid, or a name selects nothing.
 pub fn run(options: &Options) -> Result<Verdict> {
     let table = Table::read(&options.table)?;
-    for case in select(&table, options)? {
-        if options.list {
-            println!("{}", case.listing());
-            continue;
-        }
-        println!("\n==> {case}, seed {}", options.seed);
-        let began = Instant::now();
-        let attempt = || execute(case, options).unwrap_or_else(|error| Verdict::of_error(&error));
-        let verdict = settle(&case.to_string(), attempt(), CONFIRMATIONS, attempt);
-        println!("==> {case}: {} s (planned: {} s)", began.elapsed().as_secs(), case.row.seconds);
+    let progress = options.progress.as_deref().map(Progress::open).transpose()?;
+    let mut cases = select(&table, options)?;
+    cases.retain(|case| !is_omitted(*case, options) && !progress.as_ref().is_some_and(|progress| progress.has_passed(*case)));
+    if options.list {
+        cases.iter().for_each(|case| println!("{}", case.listing()));
+        return Ok(Verdict::Passed);
+    }
+    let mut failures = Vec::new();
+    for (index, &case) in cases.iter().enumerate() {
+        println!("\n==> {case}, seed {} ({} of {})", options.seed, index + 1, cases.len());
+        let verdict = run_case(case, options, progress.as_ref())?;
         if verdict != Verdict::Passed {
-            println!("Repeat it with: make scenario NAME={} ENGINE={} SEED={}", case.row.name, case.engine, options.seed);
-            return Ok(verdict);
+            failures.push((case, verdict));
+            if !options.keep_going {
+                break;
+            }
         }
     }
-    Ok(Verdict::Passed)
+    for (case, _) in &failures {
+        println!("Failed. Repeat it with: make scenario NAME={} ENGINE={} SEED={}", case.row.name, case.engine, options.seed);
+    }
+    Ok(failures.into_iter().next().map_or(Verdict::Passed, |(_, verdict)| verdict))
+}
+
+fn run_case(case: Case<'_>, options: &Options, progress: Option<&Progress>) -> Result<Verdict> {
+    let started = Instant::now();
+    let attempt = || execute(case, options).unwrap_or_else(|error| Verdict::of_error(&error));
+    let first = attempt();
+    // An allowed skip does not fail the run, but a resumed run must still try the case.
+    let was_skipped = matches!(first, Verdict::Skipped(_));
+    let verdict = settle(&case.to_string(), first, CONFIRMATIONS, attempt);
+    println!("==> {case}: {} s (planned: {} s)", started.elapsed().as_secs(), case.row.seconds);
+    if let Some(progress) = progress.filter(|_| verdict == Verdict::Passed && !was_skipped) {
+        progress.record(case)?;
+    }
+    Ok(verdict)
+}
+
+fn is_omitted(case: Case<'_>, options: &Options) -> bool {
+    options.without.iter().any(|name| case.row.is_named(name) || case.row.needs.iter().any(|need| need.to_string() == *name))
 }
 
 fn select<'a>(table: &'a Table, options: &Options) -> Result<Vec<Case<'a>>> {
     if options.planned {
-        return Ok(plan::plan(table, options.seed));
+        let changed = options.changed.as_ref().map(std::fs::read_to_string).transpose().context("read the changed paths")?;
+        let changed: Vec<String> = changed.unwrap_or_default().lines().map(str::to_owned).collect();
+        return Ok(plan::plan(table, options.seed, &changed));
     }
     let cases = || table.cases().filter(|case| options.engine.is_empty() || options.engine.contains(&case.engine));
+    let mut groups: Vec<Vec<Case<'a>>> = Vec::new();
     if options.names.is_empty() {
-        return Ok(cases().collect());
+        groups.extend(table.rows.iter().map(|row| cases().filter(|case| case.row == row).collect()));
+    }
+    for name in &options.names {
+        let named: Vec<_> = cases().filter(|case| case.row.is_named(name)).collect();
+        ensure!(!named.is_empty(), "no scenario '{name}' exists for the chosen engines: `make scenarios` lists all");
+        groups.push(named);
     }
     let mut rng = StdRng::seed_from_u64(options.seed);
-    let mut selected = Vec::new();
-    for name in &options.names {
-        let named: Vec<_> = cases().filter(|case| case.row.name == *name || case.row.scenario() == name).collect();
-        ensure!(!named.is_empty(), "no scenario '{name}' exists for the chosen engines: `make scenarios` lists all");
-        if options.draw {
-            selected.extend(named.choose(&mut rng));
-        } else {
-            selected.extend(named);
-        }
-    }
-    Ok(selected)
+    Ok(if options.draw { groups.iter().filter_map(|group| group.choose(&mut rng).copied()).collect() } else { groups.concat() })
 }
 
 fn execute(case: Case<'_>, options: &Options) -> Result<Verdict> {

@@ -1,4 +1,4 @@
-//! The scheduler: chooses the cases of one CI run from its seed.
+//! The scheduler: chooses the cases of one CI run from the changed paths and its seed.
 //!
 //! One shuffle makes every choice. Separate arithmetic on the seed for scenario, variant and engine would correlate them,
 //! and some combinations would never run.
@@ -11,7 +11,7 @@ use super::table::{Case, Table};
 
 /// The cases that CI runs for `seed`, in the order of the table.
 #[must_use]
-pub fn plan(table: &Table, seed: u64) -> Vec<Case<'_>> {
+pub fn plan<'a>(table: &'a Table, seed: u64, changed_paths: &[String]) -> Vec<Case<'a>> {
     let mut shuffled: Vec<Case<'_>> = table.cases().collect();
     shuffled.shuffle(&mut StdRng::seed_from_u64(seed));
     let (mandatory, optional): (Vec<_>, Vec<_>) =
@@ -23,14 +23,24 @@ pub fn plan(table: &Table, seed: u64) -> Vec<Case<'_>> {
             chosen.push(case);
         }
     }
-    for case in optional {
-        // Another scenario finds more than a second variant of the same one.
-        let is_new = chosen.iter().all(|other| other.row.scenario() != case.row.scenario());
-        if is_new && seconds(&chosen) + case.row.seconds <= table.budget_seconds {
-            chosen.push(case);
+    // Changed code comes first, but only until two thirds of the time are used. The rest keeps the rotation going.
+    for &case in optional.iter().filter(|case| changed_paths.iter().any(|path| table.covers(case.row, path))) {
+        if seconds(&chosen) < table.budget_seconds * 2 / 3 {
+            add_if_it_fits(&mut chosen, case, table.budget_seconds);
         }
     }
+    for case in optional {
+        add_if_it_fits(&mut chosen, case, table.budget_seconds);
+    }
     table.cases().filter(|case| chosen.contains(case)).collect()
+}
+
+fn add_if_it_fits<'a>(chosen: &mut Vec<Case<'a>>, case: Case<'a>, budget_seconds: u32) {
+    // Another scenario finds more than a second variant of the same one.
+    let is_new = chosen.iter().all(|other| other.row.scenario() != case.row.scenario());
+    if is_new && seconds(chosen) + case.row.seconds <= budget_seconds {
+        chosen.push(case);
+    }
 }
 
 /// The expected duration of these cases.

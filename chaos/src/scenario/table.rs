@@ -1,5 +1,6 @@
 //! The table of scenarios.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::TcpListener;
 use std::path::Path;
@@ -21,6 +22,9 @@ pub struct Table {
     /// Scenarios of which every CI run includes one variant for each engine.
     #[serde(default)]
     pub always: Vec<String>,
+    /// For a part of a path, the scenarios or variants that test those files.
+    #[serde(default)]
+    pub paths: BTreeMap<String, Vec<String>>,
     /// One row for each variant of a scenario.
     pub rows: Vec<Row>,
 }
@@ -84,9 +88,23 @@ impl Table {
     pub fn cases(&self) -> impl Iterator<Item = Case<'_>> {
         self.rows.iter().flat_map(|row| row.engines.iter().map(move |&engine| Case { row, engine }))
     }
+
+    /// Whether `row` tests the file at `path`, according to `paths` or because its command names the file.
+    #[must_use]
+    pub fn covers(&self, row: &Row, path: &str) -> bool {
+        let mut listed = self.paths.iter().filter(|(part, _)| path.contains(*part)).flat_map(|(_, names)| names);
+        let is_in_command = row.run.split(' ').any(|word| Path::new(path).ends_with(word.trim_start_matches("../")));
+        is_in_command || listed.any(|name| row.is_named(name))
+    }
 }
 
 impl Row {
+    /// Whether `name` is this variant or its scenario.
+    #[must_use]
+    pub fn is_named(&self, name: &str) -> bool {
+        self.name == name || self.scenario() == name
+    }
+
     /// The name without the variant.
     #[must_use]
     pub fn scenario(&self) -> &str {

@@ -11,7 +11,7 @@ use regent_chaos::scenario::table::{self, Case, Table};
 const SEEDS: u64 = 6000;
 
 /// Executable scripts that are not rows. They provision, measure, or are a step of a scenario or of `make test-kube`.
-const OTHER_SCRIPTS: &str = "deny install prepare programs red retry scenario test versions \
+const OTHER_SCRIPTS: &str = "deny install prepare programs retry scenario test test-all versions \
     kube/apart kube/apiserver kube/build kube/check kube/control-plane kube/csi kube/demo kube/down kube/image kube/images \
     kube/inside kube/kube-proxy kube/lost-secret kube/many kube/network kube/node kube/node-init kube/test kube/token \
     kube/turn kube/up kube/volumes";
@@ -36,7 +36,7 @@ fn files(directory: &str, suffix: &str) -> BTreeMap<String, PathBuf> {
 #[test]
 fn every_variant_runs_on_each_of_its_engines_for_one_seed_in_four_hundred() {
     let table = table();
-    let planned: Vec<_> = (0..SEEDS).flat_map(|seed| plan(&table, seed)).collect();
+    let planned: Vec<_> = (0..SEEDS).flat_map(|seed| plan(&table, seed, &[])).collect();
     for case in table.cases() {
         let runs = planned.iter().filter(|other| **other == case).count();
         assert!(runs as u64 * 400 >= SEEDS, "{case} runs for {runs} of {SEEDS} seeds");
@@ -47,7 +47,7 @@ fn every_variant_runs_on_each_of_its_engines_for_one_seed_in_four_hundred() {
 fn every_plan_fits_the_budget_and_has_faults_on_all_engines() {
     let table = table();
     for seed in 0..SEEDS {
-        let plan = plan(&table, seed);
+        let plan = plan(&table, seed, &[]);
         assert!(seconds(&plan) <= table.budget_seconds, "seed {seed} needs {} s", seconds(&plan));
         let engines: BTreeSet<_> =
             plan.iter().filter(|case| case.row.scenario() == "faults").map(|case| case.engine.as_str()).collect();
@@ -58,8 +58,30 @@ fn every_plan_fits_the_budget_and_has_faults_on_all_engines() {
 #[test]
 fn the_seed_determines_the_plan() {
     let table = table();
-    assert_eq!(plan(&table, 7), plan(&table, 7));
-    assert_ne!(plan(&table, 7), plan(&table, 8));
+    assert_eq!(plan(&table, 7, &[]), plan(&table, 7, &[]));
+    assert_ne!(plan(&table, 7, &[]), plan(&table, 8, &[]));
+}
+
+#[test]
+fn every_plan_tests_the_changed_code() {
+    let table = table();
+    for (path, expected) in [("agent/proxy/src/lib.rs", "proxy"), ("chaos/data/test_dns.py", "dns-outage")] {
+        for seed in 0..100 {
+            let plan = plan(&table, seed, &[path.to_owned()]);
+            assert!(plan.iter().any(|case| case.row.name.contains(expected)), "seed {seed} ignores {path}");
+            assert!(seconds(&plan) <= table.budget_seconds);
+        }
+    }
+}
+
+#[test]
+fn path_rules_name_existing_files_and_scenarios() {
+    let listing = std::process::Command::new("git").args(["ls-files", "--full-name", ":/"]).output().expect("run git");
+    let (table, tracked) = (table(), String::from_utf8_lossy(&listing.stdout));
+    for (part, names) in &table.paths {
+        assert!(tracked.contains(part), "no path contains {part}");
+        assert!(names.iter().all(|name| table.rows.iter().any(|row| row.is_named(name))), "unknown scenario in {names:?}");
+    }
 }
 
 #[test]

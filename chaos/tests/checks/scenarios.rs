@@ -32,3 +32,16 @@ fn anything_else_fails_at_once() {
 fn an_unknown_name_fails() {
     run("site/los", "true", "true").assert_failed_after(0);
 }
+
+#[test]
+fn resumed_run_repeats_only_failed_and_skipped_rows() {
+    let rows = [("fails", 1), ("passes", 0), ("skips", 77)]
+        .map(|(name, status)| json!({ "name": name, "seconds": 1, "run": format!("echo {name} >>$RUNS; exit {status}") }));
+    let directory = tempfile::tempdir().expect("create a directory");
+    let [table, progress] = ["table", "progress"].map(|name| directory.path().join(name).display().to_string());
+    std::fs::write(&table, json!({ "budget_seconds": 1, "rows": rows }).to_string()).expect("write the table");
+    let args = ["scenario", "--all", "--draw", "--keep-going", "--table", &table, "--progress", &progress];
+    let run = || run_chaos(&args, &[("REGENT_ALLOW_SKIPS", "1")]);
+    run().assert_failed_after(3);
+    assert_eq!(run().seeds, ["fails", "skips"]);
+}
