@@ -174,7 +174,7 @@ plan: ## list the scenarios that CI runs for SEED, or for the last commit
 
 test: prepare rootfs ## run the unit tests, the simulation, and a real failover and restore on each engine
 	$(call step,unit and simulation tests,REGENT_LIVE=0 $(THREADS) chaos/test.sh --lib --bins $(QUICK_TESTS:%=--test %))
-	$(call step,controls of the pytest harness,$(PYTHON) -m pytest chaos/blackbox)
+	$(call step,controls of the pytest harness,$(PYTHON) -m pytest chaos/blackbox chaos/compat)
 	$(call step,generated references,$(GENERATE) --check)
 	$(call step,failover and restore,chaos/scenario.sh $(ENGINES:%=--engine=%) smoke)
 

@@ -221,6 +221,10 @@ rows:
     run: chaos/test.sh --test live_keys large_requests -- --nocapture
 
   # Upgrades. The cost of upgrade/agents includes building the oldest supported release.
+  - name: compat
+    needs: [root, micromamba]
+    seconds: 60
+    run: chaos/data/run.sh $ENGINE test_compat.py
   - name: upgrade/agents
     seconds: 360
     run: regent-chaos upgrade --engine $ENGINE --profile classic --from dd0d4de

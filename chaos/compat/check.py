@@ -1,5 +1,6 @@
 """Fails if the checkout lacks a library item, flag, setting, JSON field, metric, annotation or make target of the last release.
 
+This reads source and schemas. The scenario `compat` checks the help, HTTP replies and metrics of running binaries.
 Stored formats and mixed clusters are tested with the released binaries, by the scenarios `upgrade` and `data/released`.
 """
 
@@ -11,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import library
+import schemas
 from library import PARSER, part, with_attributes
 
 RELEASED = "0207943d"
@@ -47,11 +49,13 @@ def outside_names(name: str, attributes: str) -> set[str]:
 
 
 def names(checkout: Path) -> set[str]:
-    targets = re.findall(r"(?m)^([a-z][\w-]*):", (checkout / "Makefile").read_text())
+    rules = subprocess.check_output(["make", "--print-data-base", "--dry-run", "help"], cwd=checkout, text=True, timeout=60)
+    targets = re.findall(r"(?m)^([a-z][\w-]*):", rules)
     return {name for source in sources(checkout) for name in NAMES.findall(source)} | {f"make {target}" for target in targets}
 
 
 def breaks(released: Path, current: Path) -> Iterator[str]:
+    yield from schemas.breaks(released, current)
     yield from library.breaks(released, current)
     yield from (f"{name} is gone" for name in sorted(names(released) - names(current)))
     today = [fields for _, fields in records(current)]

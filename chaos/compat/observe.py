@@ -1,0 +1,66 @@
+"""Derives contracts from what the binaries print: help, JSON replies and metrics."""
+
+import json
+import re
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+from contract import Contract
+
+OPTION = re.compile(r"^(?:  (-\w), | {6})(--[\w-]+)(.*\n(?:\n* {8}.*\n)*)", re.MULTILINE)
+
+
+def aliases(description: str) -> list[str]:
+    return [name for names in re.findall(r"\[alias(?:es)?: (.*?)\]", description) for name in names.split(", ")]
+
+
+def options(help_text: str) -> Iterator[str]:
+    """Each spelling of each option, with its default, environment variable and values."""
+    for short, long, rest in OPTION.findall(help_text):
+        values = re.findall(r"(?m)^ +- ([\w-]+):", rest)
+        values += [value for listed in re.findall(r"\[possible values: (.*?)\]", rest) for value in listed.split(", ")]
+        details = [*values, *re.findall(r"\[(?:default|env): .*?\]", rest)]
+        for name in filter(None, [short, long, *aliases(rest)]):
+            yield f"{name} VALUE" if rest.startswith(" <") else name
+            yield from (f"{name} {detail}" for detail in details)
+
+
+def commands(binaries: Path, words: list[str]) -> Contract:
+    text = subprocess.check_output([binaries / words[0], *words[1:], "--help"], env={}, encoding="utf-8", timeout=60)
+    contract = {" ".join(words): set(options(text))}
+    for name, description in re.findall(r"(?m)^  (\S+)(.*)", text.partition("\nCommands:\n")[2].partition("\n\n")[0]):
+        for spelling in {name, *aliases(description)} - {"help"}:
+            contract |= commands(binaries, [*words, spelling])
+    return contract
+
+
+def shape(value: object, path: str = "") -> Iterator[str]:
+    """The path of each JSON field, and the type of each value that is not null."""
+    if isinstance(value, dict):
+        for key, field in value.items():
+            name = f"{path}.{'N' if key.isdigit() else key}"
+            yield name
+            # Which phases a promotion has depends on its timing.
+            yield from () if key == "phases_ms" else shape(field, name)
+    elif isinstance(value, list):
+        for item in value:
+            yield from shape(item, f"{path}[]")
+    elif value is not None:
+        yield f"{path}:{'bool' if isinstance(value, bool) else 'text' if isinstance(value, str) else 'number'}"
+
+
+def body(text: str) -> set[str]:
+    try:
+        return set(shape(json.loads(text)))
+    except json.JSONDecodeError:
+        return set()
+
+
+def metrics(exposition: str) -> Contract:
+    """The type and the label names of each metric."""
+    contract: Contract = {}
+    for name, kind, samples in re.findall(r"(?m)^# TYPE (\w+) (\w+)\n((?:\w.*\n)*)", exposition):
+        labels = (f"label {label}" for label in re.findall(r'[{,](\w+)="', samples))
+        contract.setdefault(f"metric {name}", set()).update([kind], labels)
+    return contract
