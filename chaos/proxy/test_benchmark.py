@@ -62,6 +62,8 @@ def test_sessions_that_one_switchover_moves() -> None:
         wait_for("every session to move or end", lambda: proxy.metric("moved_sessions_total") == proxy.metric("sessions"))
         moved = proxy.metric("moved_sessions_total")
         assert moved + proxy.metric("closed_sessions_total") == SESSIONS
+        # Beyond some hundreds, the drain deadline closes the rest (docs/reference/proxy.md).
+        assert moved >= min(SESSIONS, 50)
         print_table([{"sessions": SESSIONS, "moved": moved, "drain_and_demotion_ms": fence_ms}])
 
 
